@@ -4,7 +4,7 @@
 use super::file::{Contents, Cursor, Header, Part, Window};
 use super::restore::{Archive, restore_archive};
 use super::{Backup, BackupError, ClusterClient, Job, writing};
-use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
+use crate::codec::{Tagged, decode, encode};
 use crate::controller::Splitter;
 use crate::local::Storage;
 use crate::tasks::Task;
@@ -40,8 +40,7 @@ pub(super) struct Index {
     length: u64,
     application_version: u64,
     checked_partitions: usize,
-    #[serde(skip)]
-    tagged: IndexFields,
+    tagged: Tagged<IndexFields>,
 }
 
 /// The tagged fields of an [`Index`]. The command of release 0.1.5 sends none.
@@ -62,7 +61,7 @@ struct RemoteOutput {
 
 pub(crate) async fn write(cluster: &ClusterClient, job: &Job, task: Arc<Task>) -> Result<Backup, BackupError> {
     let work = async {
-        let earlier = Index::request(&task).await?;
+        let earlier: Index = call(&task, &FileRequest::Index).await?;
         let new = writing::new_contents(&cluster.groups).await?;
         let contents = writing::choose_contents(earlier.contents()?, new)?;
         call::<()>(&task, &FileRequest::Truncate(contents.length)).await?;
@@ -102,24 +101,13 @@ impl Index {
             length: contents.length,
             application_version: backup.map_or(0, |backup| backup.application_version),
             checked_partitions: backup.map_or(0, |backup| backup.checked_partitions),
-            tagged: IndexFields { generation: contents.generation },
+            tagged: Tagged(IndexFields { generation: contents.generation }),
         }
-    }
-
-    pub(super) fn encode(&self) -> Bytes {
-        encode_tagged(self, &self.tagged)
-    }
-
-    async fn request(task: &Task) -> io::Result<Index> {
-        let reply = task.send(encode(&FileRequest::Index)).into_recv_async().await.map_err(ended)?;
-        let (index, rest) = take::<Index>(&reply)?;
-
-        Ok(Index { tagged: decode_tagged(rest)?.unwrap_or_default(), ..index })
     }
 
     fn contents(&self) -> Result<Contents, BackupError> {
         let mut contents = Contents::new(Header { is_interleaved: self.is_interleaved, ..self.header });
-        contents.generation = self.tagged.generation;
+        contents.generation = self.tagged.0.generation;
 
         for part in &self.parts {
             contents.add_part(part.clone(), self.length)?;
@@ -131,7 +119,7 @@ impl Index {
 impl Archive for RemoteFile {
     fn check<'a>(&'a self, _: &'a Storage) -> BoxFuture<'a, Result<(Backup, Contents), BackupError>> {
         Box::pin(async {
-            let index = Index::request(&self.0).await?;
+            let index: Index = call(&self.0, &FileRequest::Index).await?;
             let contents = index.contents()?;
 
             Ok((contents.describe(index.application_version, index.checked_partitions)?, contents))

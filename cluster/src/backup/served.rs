@@ -41,7 +41,7 @@ impl Download {
 
     pub(crate) fn handle_request(&mut self, request: &[u8]) -> Result<Bytes, BackupError> {
         match (decode(request)?, &mut self.output) {
-            (FileRequest::Index, _) => return Ok(self.index.encode()),
+            (FileRequest::Index, _) => return Ok(encode(&self.index)),
             (FileRequest::Truncate(length), None) => {
                 self.output = Some(SyncedOutput::truncate(Arc::clone(&self.partial.file), length)?);
             }
@@ -76,7 +76,7 @@ impl Upload {
 
     pub(crate) fn handle_request(&mut self, request: &[u8]) -> Result<Bytes, BackupError> {
         match decode(request)? {
-            FileRequest::Index => Ok(self.index.encode()),
+            FileRequest::Index => Ok(encode(&self.index)),
             FileRequest::Read { cursor, bytes_max: bytes_max @ 1.. } => {
                 Ok(encode(&self.reader.read_window(cursor, bytes_max)?))
             }

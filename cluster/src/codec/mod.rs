@@ -3,12 +3,13 @@
 //! These bytes are stored and are exchanged between releases. Add enum variants only at the end, and never change a struct without
 //! a new version. The version is always between 1 and 31.
 //!
-//! A call or a reply grows by *tagged fields*: a struct in CBOR, which follows the value. A receiver ignores the fields
-//! that it does not know, and `#[serde(default)]` fills those that the sender lacks. The names of such fields are part
-//! of the wire format. Older calls and snapshots are instead *extended* by a second value in postcard's format. A
-//! command must never have either, because replicas would apply it differently.
+//! A call or a reply grows by [`Tagged`] fields. Older calls and snapshots are instead *extended* by a second value in
+//! postcard's format. A command must never have either, because replicas would apply it differently.
 
 pub(crate) mod buffers;
+mod tagged;
+
+pub(crate) use tagged::Tagged;
 
 use bytes::Bytes;
 use postcard::ser_flavors::{Flavor, Size};
@@ -92,19 +93,6 @@ pub(crate) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(bytes: &
     Ok((value, extension.map_err(|error| corrupt(&error.to_string()))?))
 }
 
-pub(crate) fn encode_tagged(value: &impl Serialize, fields: &impl Serialize) -> Bytes {
-    let mut bytes = vec![VERSION];
-    append(&mut bytes, value);
-
-    cbor4ii::serde::to_vec(bytes, fields).expect("a vector can grow").into()
-}
-
-/// Decodes the tagged fields in the bytes that [`take`] has left. Returns `None` if the sender has written none.
-pub(crate) fn decode_tagged<F: DeserializeOwned>(rest: &[u8]) -> io::Result<Option<F>> {
-    let fields = (!rest.is_empty()).then(|| cbor4ii::serde::from_slice(rest)).transpose();
-    fields.map_err(|error| corrupt(&error.to_string()))
-}
-
 /// Decodes a value, and also returns the bytes after it.
 pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     match bytes.split_first() {
@@ -136,36 +124,4 @@ pub(crate) fn is_stray(bytes: &[u8]) -> bool {
 pub(crate) fn corrupt(problem: &str) -> io::Error {
     let text = format!("the partition metadata is corrupt, or a newer release has written it: {problem}");
     io::Error::new(io::ErrorKind::InvalidData, text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Old {
-        kept: u64,
-    }
-
-    #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-    #[serde(default)]
-    struct New {
-        added: Vec<String>,
-        kept: u64,
-    }
-
-    fn fields<F: DeserializeOwned>(bytes: &[u8]) -> Option<F> {
-        let (value, rest) = take::<bool>(bytes).unwrap();
-        assert!(value);
-        decode_tagged(rest).unwrap()
-    }
-
-    #[test]
-    fn releases_with_different_tagged_fields_understand_each_other() {
-        let new = New { added: vec!["text".to_owned()], kept: 7 };
-
-        assert_eq!(fields(&encode_tagged(&true, &new)), Some(Old { kept: 7 }));
-        assert_eq!(fields(&encode_tagged(&true, &Old { kept: 7 })), Some(New { kept: 7, ..New::default() }));
-        assert_eq!(fields::<New>(&encode(&true)), None);
-    }
 }

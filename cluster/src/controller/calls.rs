@@ -9,7 +9,7 @@ use super::messages::{Briefing, Message, Presence};
 use super::recovering::Participant;
 use super::survey::NodeReporter;
 use super::{merging, mismatches, presync, survey};
-use crate::codec::{encode, starts_with_variant};
+use crate::codec::{Tagged, encode, starts_with_variant};
 use crate::context::NodeContext;
 use crate::local::{LocalGroups, ReplicaIntegrity, Storage};
 use crate::router::{Envelope, GroupClient, Network, NodeViews, decline_request};
@@ -136,8 +136,9 @@ impl CallServer {
                 self.importer.compact(group).await;
                 call.reply(Bytes::new());
             }
-            Message::Trails(excerpts) => {
-                call.reply(encode(&trails::compare_trails(&self.local, &self.integrity, sender, &excerpts)))
+            Message::Trails(Tagged(excerpts)) => {
+                let reply = trails::compare_trails(&self.local, &self.integrity, sender, &excerpts);
+                call.reply(encode(&Tagged(reply)));
             }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),

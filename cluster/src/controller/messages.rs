@@ -1,13 +1,15 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
+//!
+//! To give a call or a reply a new field, add it to the message's [`Tagged`] struct, or append such a struct.
 
 use crate::addresses::names::NameTexts;
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
-use crate::codec::{decode, decode_extended, encode, encode_extended};
+use crate::codec::{Tagged, decode, decode_extended, encode, encode_extended};
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
 use crate::partition::{Attempt, Import};
-use crate::quarantine::Mark;
+use crate::quarantine::{Mark, Observation};
 use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
 use crate::recovery::{ReplicaReport, Source};
@@ -68,9 +70,9 @@ pub(crate) enum Message {
     /// Asks a member to compact a partition's log. The reply is empty.
     Compact(GroupId),
     Recovery(RecoveryCall),
-    /// Asks a leader to compare the effects of recent commands. The reply has, for each excerpt, the `LogIndex` before
-    /// which the leader has compared it. Version 0.1.5 drops this and all later calls.
-    Trails(Excerpts),
+    /// Asks a leader to compare the effects of recent commands. The reply is a tagged [`TrailsReply`]. Version 0.1.5
+    /// drops this and all later calls.
+    Trails(Tagged<Excerpts>),
 }
 
 impl Message {
@@ -305,7 +307,7 @@ pub(crate) enum IntegrityCall {
     Hash { capture: u64, is_probe: bool },
     /// Closes a capture. The reply is empty.
     Close(u64),
-    /// Asks for the quarantined replicas that a node knows of. The reply is a page of them.
+    /// Asks for the quarantined replicas that a node knows of. The reply is a page of them, and tagged [`ListFields`].
     List { after: Option<(GroupId, NodeId)>, bytes_max: usize },
     /// Asks a leader that can commit nothing to end the quarantine of the voter on a node. The reply is whether it has.
     Unblock(Descriptor, NodeId),
@@ -313,6 +315,20 @@ pub(crate) enum IntegrityCall {
     EndQuarantine(KeyRange),
     /// Keeps a capture open. The reply is empty.
     Keep(u64),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ListFields {
+    /// What the node has observed about its own replicas. Only the first page has them.
+    pub(super) observations: Vec<(GroupId, Observation)>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TrailsReply {
+    /// For each excerpt, the index before which the leader has compared it.
+    pub(super) ends: Vec<LogIndex>,
 }
 
 /// A step in sending the snapshot of an import to a member. Every call is harmless to repeat.

@@ -37,8 +37,9 @@ pub(super) const fn effect_of_writes(hash: u64) -> Effect {
     (((hash ^ hash >> 32) as u32).rotate_left(1) | 1).to_le_bytes()
 }
 
-/// Consecutive entries of one partition.
+/// Consecutive entries of one partition. A report has many runs, so they are sent without the names of their fields.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(from = "(GroupId, u64, usize)", into = "(GroupId, u64, usize)")]
 struct Run {
     group: GroupId,
     first: u64,
@@ -48,6 +49,18 @@ struct Run {
 impl Run {
     const fn end(self) -> u64 {
         self.first.saturating_add(self.length as u64)
+    }
+}
+
+impl From<(GroupId, u64, usize)> for Run {
+    fn from((group, first, length): (GroupId, u64, usize)) -> Run {
+        Run { group, first, length }
+    }
+}
+
+impl From<Run> for (GroupId, u64, usize) {
+    fn from(run: Run) -> (GroupId, u64, usize) {
+        (run.group, run.first, run.length)
     }
 }
 
@@ -63,7 +76,8 @@ pub(super) struct EntryEffect {
 pub(super) type Effects = SmallVec<[EntryEffect; INLINE_EFFECTS_MAX]>;
 
 /// The parts of trails that a follower sends to a leader. The hashes of all runs share one buffer.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Excerpts {
     runs: Vec<Run>,
     hashes: bytes::Bytes,

@@ -4,7 +4,7 @@
 //! field, and classifies the text by its first words.
 
 use super::Reply;
-use crate::codec::encode_tagged;
+use crate::codec::{Tagged, encode};
 use crate::error::Rejection;
 use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
@@ -64,5 +64,5 @@ impl Reply {
 }
 
 pub(super) fn encode_failure(kind: QueryFailure, text: &str) -> Bytes {
-    encode_tagged(&Reply::Rejected(Rejection::Invalid(text.to_owned())), &FailureFields { kind })
+    encode(&(Reply::Rejected(Rejection::Invalid(text.to_owned())), Tagged(FailureFields { kind })))
 }

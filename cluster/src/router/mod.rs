@@ -32,7 +32,7 @@ pub(crate) use views::{GroupClient, NodeViews};
 
 use crate::catalog::Manifest;
 use crate::codec::buffers::Buffers;
-use crate::codec::{decode, decode_tagged, take};
+use crate::codec::{Tagged, decode};
 use crate::config::PartitionConfig;
 use crate::context::NodeContext;
 use crate::environment::Environment;
@@ -155,10 +155,11 @@ pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, Re
 
 /// Decodes a reply that may be a [`Reply::QueryFailed`].
 fn decode_partition_reply(response: &[u8]) -> Result<Reply, RequestError> {
-    let (reply, rest) = take(response).map_err(undecodable)?;
+    let reply = decode_reply(response)?;
     let Reply::Rejected(Rejection::Invalid(text)) = reply else { return Ok(reply) };
 
-    Ok(match decode_tagged(rest).map_err(undecodable)? {
+    let (_, Tagged(fields)): (Reply, _) = decode_reply(response)?;
+    Ok(match fields {
         Some(FailureFields { kind }) => Reply::QueryFailed(kind, text),
         None => previous_release::read_rejection(text),
     })

@@ -4,7 +4,7 @@ use super::attempt::{Miss, MissKind, Payload};
 use super::reach::may_be_unreachable;
 use super::time_limit::AttemptLimit;
 use super::{GroupClient, Network, Router};
-use crate::codec::{decode, decode_tagged, encode, encode_tagged, take};
+use crate::codec::{Tagged, decode, encode};
 use crate::identity::ClusterId;
 use crate::previous_release;
 use crate::problem::{Problem, cause_of, label_of};
@@ -194,17 +194,18 @@ fn encode_outcome(node: NodeId, result: Result<Bytes, Miss>) -> Bytes {
 
     let outcome: Outcome = (node, Err((kind, problem.to_string(), leader)));
     let cause = label_of(problem.cause).unwrap_or_default().to_owned();
-    encode_tagged(&outcome, &MissFields { cause, retry_after: problem.retry_after, details: problem.details })
+    let fields = MissFields { cause, retry_after: problem.retry_after, details: problem.details };
+    encode(&(outcome, Tagged(fields)))
 }
 
 fn decode_outcome(reply: &[u8]) -> io::Result<(NodeId, Result<Bytes, Miss>)> {
-    let ((node, result), rest): (Outcome, _) = take(reply)?;
+    let ((node, result), Tagged(fields)): (Outcome, _) = decode(reply)?;
     let (kind, text, leader) = match result {
         Ok(response) => return Ok((node, Ok(response))),
         Err(parts) => parts,
     };
 
-    let problem = match decode_tagged(rest)? {
+    let problem = match fields {
         Some(MissFields { cause, retry_after, details }) => Problem { cause: cause_of(&cause), retry_after, details },
         None => previous_release::read_problem(&text),
     };

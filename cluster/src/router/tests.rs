@@ -1,6 +1,6 @@
 use super::*;
 use crate::catalog::{MANIFEST_FORMAT, Versions};
-use crate::codec::encode_tagged;
+use crate::codec::{Tagged, encode};
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
 use crate::identity::ClusterId;
@@ -137,6 +137,6 @@ fn the_kind_of_a_failed_query_does_not_depend_on_its_text() {
     assert_eq!(decode_partition_reply(&sent.encode()).unwrap().query_failure(), Some(QueryFailure::NoSpace));
 
     let rejection = Reply::Rejected(Rejection::Invalid("any text".to_owned()));
-    let later = encode_tagged(&rejection, &BTreeMap::from([("kind", "OfLaterRelease")]));
+    let later = encode(&(rejection, Tagged(BTreeMap::from([("kind", "OfLaterRelease")]))));
     assert_eq!(decode_partition_reply(&later).unwrap().query_failure(), Some(QueryFailure::Unexplained));
 }

@@ -2,8 +2,8 @@
 
 use super::Auditor;
 use super::observations::Observations;
-use crate::codec::{decode, decode_extended, encode, encode_extended};
-use crate::controller::messages::{Condition, IntegrityCall, Message, take_message};
+use crate::codec::{Tagged, decode, encode};
+use crate::controller::messages::{Condition, IntegrityCall, ListFields, Message, take_message};
 use crate::local::{BlockingStore, Digest};
 use crate::partition::{Query, Record};
 use crate::quarantine::{Mark, QuarantinedReplica};
@@ -26,7 +26,6 @@ type Page = Vec<(GroupId, QuarantinedReplica)>;
 pub(in crate::controller) struct Doubts {
     /// Its quarantined replicas, and those of the partitions that it leads.
     pub(in crate::controller) quarantined: Page,
-    /// They extend the first page, except on release 0.1.5.
     pub(in crate::controller) observations: Observations,
 }
 
@@ -68,8 +67,8 @@ pub(in crate::controller) async fn list_doubts(network: &Network, node: NodeId, 
         let reply =
             call(network, node, IntegrityCall::List { after, bytes_max }, network.context().call_timeout()).await?;
 
-        let (page, observations) = decode_extended::<Page, Observations>(&reply).ok()?;
-        doubts.observations.extend(observations.unwrap_or_default());
+        let (page, Tagged(ListFields { observations })): (Page, _) = decode(&reply).ok()?;
+        doubts.observations.extend(observations);
         if page.is_empty() {
             return Some(doubts);
         }
@@ -111,7 +110,9 @@ impl Auditor {
                 encode(&())
             }
             IntegrityCall::List { after, bytes_max } => {
-                encode_extended(&self.list(after, bytes_max), after.is_none().then(|| self.observations(bytes_max)))
+                let page = self.list(after, bytes_max);
+                let observations = if after.is_none() { self.observations(bytes_max) } else { Vec::new() };
+                encode(&(page, Tagged(ListFields { observations })))
             }
             IntegrityCall::Unblock(partition, node) => {
                 encode(&self.unblock_as_leader(&partition, node).await.is_some())

@@ -2,9 +2,9 @@
 //!
 //! One call covers all partitions of a leader's node. A node whose partitions are idle sends nothing.
 
-use crate::codec::{decode, encode};
+use crate::codec::{Tagged, decode, encode};
 use crate::controller::client::CatalogClient;
-use crate::controller::messages::Message;
+use crate::controller::messages::{Message, TrailsReply};
 use crate::local::{Excerpts, LocalGroups, ReplicaIntegrity};
 use crate::router::Network;
 use futures_util::future::join_all;
@@ -47,7 +47,7 @@ pub(in crate::controller) fn compare_trails(
     integrity: &ReplicaIntegrity,
     sender: NodeId,
     excerpts: &Excerpts,
-) -> Vec<LogIndex> {
+) -> TrailsReply {
     let applied: Vec<LogIndex> = {
         let partitions = local.partitions();
         let activities = local.activities();
@@ -59,7 +59,7 @@ pub(in crate::controller) fn compare_trails(
     for group in differing {
         local.activities().wake(group);
     }
-    ends
+    TrailsReply { ends }
 }
 
 /// Omits the groups that have no known leader, or that this node leads.
@@ -86,9 +86,9 @@ async fn report_to(
 
     while let Some(&first) = groups.front() {
         let excerpts = trails.excerpts(&mut groups, catalog.message_bytes());
-        let reply =
-            network.call(catalog.context().call_timeout(), leader, encode(&Message::Trails(excerpts.clone()))).await;
-        let Some(ends) = reply.ok().and_then(|reply| decode::<Vec<LogIndex>>(&reply).ok()) else { return };
+        let call = encode(&Message::Trails(Tagged(excerpts.clone())));
+        let reply = network.call(catalog.context().call_timeout(), leader, call).await;
+        let Some(Tagged(TrailsReply { ends })) = reply.ok().and_then(|reply| decode(&reply).ok()) else { return };
 
         // A long trail that the leader cannot compare yet must not hold up the other partitions.
         if !trails.note_compared(&excerpts, &ends) {
