@@ -8,19 +8,27 @@ use crate::router::{MembershipTracker, NodeViews};
 use raftyard_node::NodeId;
 use raftyard_node::service::{Conflict, Refusal};
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// Why a greeting has shown that two nodes cannot be in one cluster.
 #[derive(Clone)]
 pub(super) struct Objection {
-    /// Whether the other node belongs to another cluster. Each node finds that out itself, so only the text travels.
-    pub(super) is_foreign: bool,
+    /// It is set if the other node belongs to another cluster. Each node finds that out itself, so only the text travels.
+    pub(super) foreign: Option<Identities>,
     pub(super) text: String,
+}
+
+/// The identities of two different clusters. A cluster has none until its first leader has proposed one.
+#[derive(Clone, Copy)]
+pub(super) struct Identities {
+    pub(super) ours: Option<ClusterId>,
+    pub(super) theirs: Option<ClusterId>,
 }
 
 impl From<String> for Objection {
     fn from(text: String) -> Objection {
-        Objection { is_foreign: false, text }
+        Objection { foreign: None, text }
     }
 }
 
@@ -70,12 +78,23 @@ impl Conflicts {
     /// The nodes whose last greeting has shown that they belong to another cluster.
     pub(super) fn foreign_by_greeting(&self) -> Vec<NodeId> {
         let objections = lock(&self.objections);
-        objections.iter().filter(|(_, objection)| objection.is_foreign).map(|(node, _)| *node).collect()
+        objections.iter().filter(|(_, objection)| objection.foreign.is_some()).map(|(node, _)| *node).collect()
     }
 
     /// Describes why a node and this node reject each other, if they do.
     pub(super) fn explain(&self, node: NodeId) -> Option<String> {
         self.explain_handshake(node).or_else(|| self.objection(node))
+    }
+
+    /// Like [`explain`](Conflicts::explain), but names the node by its address, because a seed's id may be a placeholder.
+    pub(super) fn explain_seed(&self, seed: NodeId, address: impl Display) -> Option<String> {
+        let peer = format!("the node at {address}");
+        if let Some(conflict) = self.membership.conflicts().remove(&seed) {
+            return Some(describe_as(self.own, seed, &peer, conflict, self.membership.identity()));
+        }
+
+        let Identities { ours, theirs } = lock(&self.objections).get(&seed)?.foreign?;
+        Some(different_clusters(self.own, ours, &peer, theirs))
     }
 
     /// Like [`explain`](Conflicts::explain), but only with the conflicts that can make `node` seem silent.
@@ -106,7 +125,7 @@ impl Conflicts {
 pub(super) fn different_clusters(
     own: NodeId,
     ours: Option<ClusterId>,
-    node: NodeId,
+    peer: &str,
     theirs: Option<ClusterId>,
 ) -> String {
     let name = |identity: Option<ClusterId>, unnamed: &str| {
@@ -117,7 +136,7 @@ pub(super) fn different_clusters(
 
     // A node of 0.1.5 searches an objection for the remedy.
     format!(
-        "node {own} belongs to {ours}, but node {node} belongs to {theirs}; check the addresses, or empty the store and \
+        "node {own} belongs to {ours}, but {peer} belongs to {theirs}; check the addresses, or empty the store and \
          the log directory of the node that is misplaced"
     )
 }
@@ -132,32 +151,35 @@ fn describe_silence(own: NodeId, node: NodeId, conflict: Conflict, identity: Opt
 }
 
 fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: Option<ClusterId>) -> String {
+    describe_as(own, node, &format!("node {node}"), conflict, identity)
+}
+
+/// `peer` is how the text names `node`.
+fn describe_as(own: NodeId, node: NodeId, peer: &str, conflict: Conflict, identity: Option<ClusterId>) -> String {
     match conflict {
-        Conflict::Identity(other) => different_clusters(own, identity, node, ClusterId::new(other)),
+        Conflict::Identity(other) => different_clusters(own, identity, peer, ClusterId::new(other)),
         Conflict::RejectedByPeer(Refusal::Cluster(other)) if identity.is_some() => {
-            different_clusters(own, identity, node, ClusterId::new(other))
+            different_clusters(own, identity, peer, ClusterId::new(other))
         }
         Conflict::OlderRelease => {
-            format!("node {node} runs a release of Raftyard that the cluster has left behind; upgrade that node")
+            format!("{peer} runs a release of Raftyard that the cluster has left behind; upgrade that node")
         }
         Conflict::PeerVersion(version) => {
-            format!(
-                "node {node} has application_version {version}, which the cluster has left behind; upgrade that node"
-            )
+            format!("{peer} has application_version {version}, which the cluster has left behind; upgrade that node")
         }
         Conflict::OwnVersion(version) => {
-            format!("the cluster of node {node} requires application_version {version}; upgrade node {own}")
+            format!("the cluster of {peer} requires application_version {version}; upgrade node {own}")
         }
         Conflict::RejectedByPeer(Refusal::Format) => format!(
-            "node {node} rejects node {own}, because one of them has a release or an application_version that the other node's \
+            "{peer} rejects node {own}, because one of them has a release or an application_version that the other node's \
              cluster has left behind; upgrade the older node"
         ),
         Conflict::RejectedByPeer(Refusal::Store) => emptied(own, node),
         Conflict::RejectedHere(Refusal::Store) => emptied(node, own),
         Conflict::RejectedByPeer(Refusal::Unconfirmed) => unreachable_at_address(own, node),
         Conflict::RejectedHere(Refusal::Unconfirmed) => unreachable_at_address(node, own),
-        Conflict::RejectedByPeer(refusal) => format!("node {node} rejects node {own}: {refusal}"),
-        Conflict::RejectedHere(refusal) => format!("node {own} rejects node {node}: {refusal}"),
+        Conflict::RejectedByPeer(refusal) => format!("{peer} rejects node {own}: {refusal}"),
+        Conflict::RejectedHere(refusal) => format!("node {own} rejects {peer}: {refusal}"),
     }
 }
 

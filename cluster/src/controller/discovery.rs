@@ -179,13 +179,11 @@ impl Discovery {
         let seeds = self.doubted_seeds();
         let node = excluding_peer(&self.catalog.view(), &handshakes, &foreign, &seeds)?;
 
-        // A seed's id may be a placeholder, so the operator needs its address.
-        let mut text = self.conflicts.explain(node)?;
-        if let Some(address) = self.addresses.unknown_seeds.get(&node) {
-            text = text.replace(&format!("node {node} "), &format!("the node at {address} "));
-            if self.catalog.view().head.is_some() {
-                text.push_str(". If only that address is outdated, replace it or set identity");
-            }
+        let Some(address) = self.addresses.unknown_seeds.get(&node) else { return self.conflicts.explain(node) };
+
+        let mut text = self.conflicts.explain_seed(node, address)?;
+        if self.catalog.view().head.is_some() {
+            text.push_str(". If only that address is outdated, replace it or set identity");
         }
         Some(text)
     }

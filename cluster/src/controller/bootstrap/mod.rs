@@ -12,7 +12,7 @@ pub(super) use old_copy::OldCopyGuard;
 pub(super) use state::History;
 
 use super::client::CatalogClient;
-use super::conflicts::{Conflicts, Objection, different_clusters};
+use super::conflicts::{Conflicts, Identities, Objection, different_clusters};
 use super::messages::{Intent, Introduction, Locations};
 use super::naming::{Naming, look_up_all};
 use super::warnings::Warnings;
@@ -313,8 +313,9 @@ impl Bootstrap {
                 Ok(())
             }
             (Some(_), Some(_)) => {
-                let text = different_clusters(self.context.node_id(), identity, node, other.identity);
-                Err(Objection { is_foreign: true, text })
+                let (ours, theirs) = (identity, other.identity);
+                let text = different_clusters(self.context.node_id(), ours, &format!("node {node}"), theirs);
+                Err(Objection { foreign: Some(Identities { ours, theirs }), text })
             }
         };
 

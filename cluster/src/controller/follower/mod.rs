@@ -153,7 +153,7 @@ impl CatalogFollower {
             view: &view,
         };
         if own.is_foreign(&sender) {
-            return Err(different_clusters(own.node, ours, node, theirs));
+            return Err(different_clusters(own.node, ours, &format!("node {node}"), theirs));
         }
         if own.is_ahead_of(&sender) {
             return Err(format!(
