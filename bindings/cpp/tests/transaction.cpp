@@ -120,6 +120,7 @@ TEST_F(Ranges, OnlyFailuresOfTheNodeStopABatch) {
     EXPECT_EQ(throwing(std::bad_alloc()), "stopped");
     EXPECT_EQ(throwing(std::system_error(EMFILE, std::system_category())), "stopped");
     EXPECT_EQ(throwing(StoreError(StoreErrorKind::corrupt, "")), "stopped");
+    EXPECT_EQ(throwing(StoreError(StoreErrorKind::closing, "")), "stopped");
 
     auto typo = [](auto &) { throw std::invalid_argument("a typo"); };
     EXPECT_THROW(store.unchecked_command(*store.begin(), partition, typo), std::invalid_argument);

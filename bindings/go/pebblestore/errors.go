@@ -48,7 +48,7 @@ func classify(err error) error {
 // isLocalFailure reports whether an error of the application can depend on this node, so that the other replicas may
 // not get it.
 func isLocalFailure(err error) bool {
-	return isCorrupt(err) || errors.Is(err, raftyard.ErrStoreNoSpace) ||
+	return isCorrupt(err) || errors.Is(err, raftyard.ErrStoreNoSpace) || errors.Is(err, raftyard.ErrStoreClosing) ||
 		errors.As(err, new(syscall.Errno)) || errors.As(err, new(*fs.PathError))
 }
 

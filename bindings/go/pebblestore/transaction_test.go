@@ -117,6 +117,7 @@ func TestAFailureOfTheNodeIsNotABadCommand(t *testing.T) {
 	expectStop(middle, func(*Transaction) error { return fmt.Errorf("cannot load: %w", missing) })
 	expectStop(middle, func(*Transaction) error { panic(missing) })
 	expectStop(middle, func(*Transaction) error { return raftyard.ErrStoreNoSpace })
+	expectStop(middle, func(*Transaction) error { return raftyard.ErrStoreClosing })
 	expectStop(middle, func(tx *Transaction) error { return tx.access(func() error { panic("in Pebble") }) })
 	expectStop(raftyard.Request{Unchecked: true}, func(*Transaction) error { return errors.New("a typo") })
 }

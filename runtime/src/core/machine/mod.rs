@@ -38,6 +38,11 @@ impl MachineFailed {
         MachineFailed { reason, at, is_closing: false }
     }
 
+    /// Returns an error that fails a further call in the same way.
+    pub(super) fn into_error(self) -> io::Error {
+        if self.is_closing { io::Error::other(Closing(self.reason)) } else { io::Error::other(self.reason) }
+    }
+
     #[cold]
     fn of_error(error: &io::Error) -> MachineFailed {
         let is_closing = error.get_ref().is_some_and(|payload| payload.is::<Closing>());

@@ -81,7 +81,7 @@ impl EngineSource {
                     break;
                 }
                 Err(failed) => {
-                    reading.failed = Some(io::Error::other(failed.reason));
+                    reading.failed = Some(failed.into_error());
                     break;
                 }
             }

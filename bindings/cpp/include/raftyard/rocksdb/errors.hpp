@@ -58,7 +58,7 @@ inline bool is_local_failure() noexcept {
     } catch (const std::bad_alloc &) {
         return true;
     } catch (const StoreError &error) {
-        return error.kind == StoreErrorKind::corrupt || error.kind == StoreErrorKind::no_space;
+        return error.kind != StoreErrorKind::bad_query && error.kind != StoreErrorKind::bad_command;
     } catch (const std::filesystem::filesystem_error &) {
         return true;
     } catch (const std::system_error &error) {
