@@ -7,6 +7,7 @@
 #include <rocksdb/snapshot.h>
 #include <rocksdb/sst_file_reader.h>
 
+#include <algorithm>
 #include <map>
 #include <thread>
 
@@ -136,18 +137,19 @@ private:
         auto status = database_->IngestExternalFiles(ingestions);
 
         // An ingestion reads both its own tables and those of the database. Only the latter can make a replica corrupt.
-        if (is_corrupt(status) && are_intact(ingestions)) database_.check_read(status);
+        if (concerns_live_table(status)) database_.check_read(status);
         check_transfer(status);
     }
 
-    bool are_intact(const std::vector<rocksdb::IngestExternalFileArg> &ingestions) const {
-        for (const auto &ingestion : ingestions) {
-            for (const auto &path : ingestion.external_files) {
-                rocksdb::SstFileReader table(database_->GetOptions(ingestion.column_family));
-                if (!table.Open(path).ok() || !table.VerifyChecksum(uncached()).ok()) return false;
-            }
-        }
-        return true;
+    bool concerns_live_table(const rocksdb::Status &status) const {
+        std::optional<std::string> number = table_number(status);
+        if (!number) return false;
+
+        std::vector<Table> tables;
+        database_->GetLiveFilesMetaData(&tables);
+
+        auto has_number = [&](const Table &table) { return std::filesystem::path(table.name).stem() == *number; };
+        return std::any_of(tables.begin(), tables.end(), has_number);
     }
 
     void add_deletion(const std::string &start, const std::string &end) {
