@@ -34,7 +34,8 @@ pub struct QuarantinedReplica {
     pub error: String,
 }
 
-/// What a node knows about one of its replicas, apart from a quarantine. Add variants only at the end.
+/// What a node knows about one of its replicas, apart from a quarantine. It is sent in tagged fields, so the names
+/// of the variants and of their fields are part of the wire format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Observation {
     Stopped(Stop),

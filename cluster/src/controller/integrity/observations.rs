@@ -2,6 +2,7 @@
 
 use super::Auditor;
 use super::calls::list_doubts;
+use crate::codec::Tagged;
 use crate::controller::messages::take_message;
 use crate::error::RequestError;
 use crate::problem::Problem;
@@ -31,9 +32,14 @@ impl Auditor {
         let stops = self.integrity.stops().into_iter().map(|(group, stop)| (group, Observation::Stopped(stop)));
         let copies = self.integrity.unchecked_copies().into_iter().map(|group| (group, Observation::UncheckedCopy));
 
-        let mut all = stops.chain(self.observed_differences()).chain(copies);
-        take_message(bytes_max, || all.next())
+        take_observations(bytes_max, stops.chain(self.observed_differences()).chain(copies))
     }
+}
+
+/// Measures each observation with the names of its fields, because it is sent in that form.
+fn take_observations(bytes_max: usize, mut all: impl Iterator<Item = (GroupId, Observation)>) -> Observations {
+    let taken = take_message(bytes_max, || all.next().map(Tagged));
+    taken.into_iter().map(|Tagged(observation)| observation).collect()
 }
 
 /// Replaces the error of a request for `key` if so many voters have stopped on an entry that no retry can help.
@@ -65,4 +71,20 @@ pub(in crate::controller) async fn observe_partition(groups: &GroupClient, group
 
     let observations = replies.into_iter().flatten().flat_map(|doubts| doubts.observations);
     observations.filter(|(own, _)| *own == group).map(|(_, observation)| observation).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode;
+    use crate::controller::messages::ListFields;
+
+    #[test]
+    fn many_observations_fit_into_a_reply() {
+        let all = (1..10_000).map(|group| (GroupId(group), Observation::UncheckedCopy));
+        let observations = take_observations(4096, all);
+
+        let reply = encode(&Tagged(ListFields { observations }));
+        assert!((3000..4200).contains(&reply.len()), "the reply has {} bytes", reply.len());
+    }
 }
