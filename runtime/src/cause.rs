@@ -1,7 +1,7 @@
 //! The causes that all errors share, and a way to carry a cause in an [`io::Error`].
 //!
 //! Each variant of an error has one meaning, and the error enums are `#[non_exhaustive]`, so a new cause gets a new variant.
-//! Give that variant its [`Cause`] in `diagnosis.rs`.
+//! Give that variant its [`Cause`] in `diagnosis.rs`. ARCHITECTURE.md lists the steps for a new [`Cause`].
 //!
 //! The errors of proposals, reads and calls are the exception. They are exhaustive, so that a caller can
 //! classify each outcome. Their variants also have codes on the wire, which a node of the previous release must understand.

@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// byte string of CBOR.
 ///
 /// A receiver ignores the fields that it does not know, and `#[serde(default)]` fills those that the sender lacks.
-/// Any call or reply can gain a `Tagged` value, provided that this value is at the very end of the message. An older
-/// receiver ignores the value, and the message of an older sender decodes to `F::default()`.
+/// A message that lacks the whole value decodes to `F::default()`. The value must therefore be at the very end of its
+/// message, and it may follow an extension only if that extension is always sent.
 ///
 /// A command must never have tagged fields, because replicas would apply it differently.
 #[derive(Clone, Debug, Default)]

@@ -1,10 +1,13 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 //!
-//! To give a call or a reply a new field, add it to the message's [`Tagged`] struct, or append such a struct.
+//! To give a call or a reply a new field, add it to the message's [`Tagged`] struct, or append such a struct. In a call
+//! that release 0.1.5 knows, [`Padding`] must precede that struct. A poll is the exception: its struct belongs at the
+//! end of [`Presence::with_extensions`].
 
 use crate::addresses::names::NameTexts;
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{Tagged, decode, decode_extended, encode, encode_extended};
+use crate::config::ClusterConfig;
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
@@ -19,7 +22,7 @@ use crate::vitals::{NodeCondition, Verdicts, Vitals};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -81,7 +84,7 @@ impl Message {
         match decode(call).ok()? {
             poll @ Message::Poll { .. } => Some((poll, Some(Presence::of_poll(call)?))),
             Message::Greeting(mut introduction) => {
-                let (_, extension) = decode_extended::<Message, (Presence, Locations)>(call).ok()?;
+                let (_, extension) = decode_extended::<Message, (Padding, Locations)>(call).ok()?;
                 introduction.locations = extension.map(|(_, locations)| locations).unwrap_or_default();
                 Some((Message::Greeting(introduction), None))
             }
@@ -128,9 +131,8 @@ pub(super) struct Locations {
 }
 
 impl Introduction {
-    /// Release 0.1.5 drops any call whose extension does not start with a [`Presence`], so an unused one comes first.
-    pub(super) fn encode_greeting(&self, settings: SharedSettings) -> Bytes {
-        let extension = self.extension().map(|locations| (Presence::empty(settings), locations));
+    pub(super) fn encode_greeting(&self) -> Bytes {
+        let extension = self.extension().map(|locations| (Padding, locations));
         encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
     }
 
@@ -170,13 +172,13 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    fn empty(settings: SharedSettings) -> Presence {
+    fn empty() -> Presence {
         Presence {
             identity: None,
             release: String::new(),
             supported: Versions::default(),
             promised: Versions::default(),
-            settings,
+            settings: ClusterConfig::new([]).shared(),
             has_read: false,
             vitals: Vitals::default(),
         }
@@ -193,6 +195,24 @@ impl Presence {
         presence.vitals.progress = progress;
         presence.vitals.remembered.set_extension(memory);
         Some(presence)
+    }
+}
+
+/// An unused [`Presence`]. Release 0.1.5 drops a call that continues after its known fields with anything else.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Padding;
+
+impl Serialize for Padding {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Presence::empty().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Padding {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Padding, D::Error> {
+        // A call of release 0.1.5 may end before its padding.
+        let _ = Presence::deserialize(deserializer);
+        Ok(Padding)
     }
 }
 
@@ -419,8 +439,18 @@ pub(super) fn take_message<T: Serialize>(bytes_max: usize, mut next: impl FnMut(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::fixtures::config;
     use crate::vitals::SpaceAccount;
+
+    #[test]
+    fn a_padded_call_gains_a_field_beside_the_previous_release() {
+        let field_of = |call: &[u8]| decode::<(Message, Padding, Tagged<u64>)>(call).unwrap().2.0;
+        let grown = encode(&(Message::Ping, Padding, Tagged(7_u64)));
+
+        assert_eq!(field_of(&grown), 7);
+        assert_eq!(field_of(&encode(&Message::Ping)), 0);
+        // Release 0.1.5 decodes every call in this way.
+        assert!(decode_extended::<Message, Presence>(&grown).is_ok());
+    }
 
     #[test]
     fn the_extension_of_the_memory_travels_to_a_node_and_back() {
@@ -436,8 +466,7 @@ mod tests {
         assert!(reply.starts_with(&released) && PollReply::decode(&released).unwrap().1.is_some());
 
         let remembered = PollReply::decode(&reply).unwrap().1.unwrap().verdicts.unwrap().memory;
-        let sent =
-            Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::empty(config(&[]).shared()) };
+        let sent = Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::empty() };
         let poll = encode(&(Message::Poll { version: 0, cores: 1, replicas_missing: 0 }, sent.with_extensions()));
 
         let received = Message::decode(&poll).unwrap().1.unwrap();

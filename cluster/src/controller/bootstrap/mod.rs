@@ -269,7 +269,7 @@ impl Bootstrap {
     }
 
     async fn send_greeting(&self, node: NodeId, own: &Introduction) -> Result<Introduction, CallError> {
-        let greeting = own.encode_greeting(self.catalog.configured());
+        let greeting = own.encode_greeting();
 
         let reply = self.network.begin_call(self.context.poll_interval() * 2, node, greeting).await?;
         let (reply, locations) = decode_extended::<Introduction, Locations>(&reply)
