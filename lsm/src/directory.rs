@@ -16,6 +16,8 @@ const FORMAT: &[u8] = b"raftyard-lsm 1\n";
 const TREE: &str = "tree";
 /// The start of the name of each temporary file, including those of the engine.
 const TEMPORARY: &str = ".tmp";
+/// The last byte of the pointer to the manifest.
+const XXH3_CHECKSUM: u8 = 0;
 const PRIVATE_MODE: u32 = 0o700;
 /// A table has only a few sections.
 const SECTIONS_MAX: u32 = 1024;
@@ -141,6 +143,14 @@ pub(crate) fn checked_manifest_id(tree: &Path) -> io::Result<u64> {
 
     let manifest = fs::read(tree.join(format!("v{id}"))).map_err(classify)?;
     checksum.starts_with(&xxh3_128(&manifest).to_le_bytes()).then_some(id).ok_or_else(corrupt)
+}
+
+/// Makes the manifest with this number the current one, in the engine's format.
+pub(crate) fn point_to_manifest(tree: &Path, id: u64) -> io::Result<()> {
+    let manifest = fs::read(tree.join(format!("v{id}"))).map_err(classify)?;
+    let pointer = [&id.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes(), &[XXH3_CHECKSUM]].concat();
+
+    rewrite_atomic(&tree.join(CURRENT_VERSION_FILE), &pointer)
 }
 
 /// Lists a directory, which may be missing.

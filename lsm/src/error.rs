@@ -1,6 +1,7 @@
 //! Gives the engine's errors the kinds that a cluster acts on.
 
 use raftyard_cluster::StoreErrorKind;
+use rustix::io::Errno;
 use std::any::Any;
 use std::collections::TryReserveError;
 use std::error::Error;
@@ -53,6 +54,15 @@ pub(crate) fn duplicate(error: &io::Error) -> io::Error {
 
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
     StoreErrorKind::of(error) == Some(StoreErrorKind::NoSpace)
+}
+
+/// Whether the process has run out of descriptors or memory, which says nothing about the disk.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    match Errno::from_io_error(error) {
+        Some(errno) => [Errno::MFILE, Errno::NFILE, Errno::NOMEM].contains(&errno),
+        // The error of a temporary file keeps only its kind. An error of an fsync always keeps its number.
+        None => [io::Error::from(Errno::MFILE).kind(), io::ErrorKind::OutOfMemory].contains(&error.kind()),
+    }
 }
 
 pub(crate) fn is_corrupt(error: &io::Error) -> bool {

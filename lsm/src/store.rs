@@ -4,7 +4,7 @@ use crate::background::{Background, RETRY_PAUSE};
 use crate::changes::Changes;
 use crate::command_log::CommandLog;
 use crate::engine::Engine;
-use crate::error::{is_corrupt, is_local, is_no_space, panic_message, reword};
+use crate::error::{is_corrupt, is_local, is_no_space, is_shortage, panic_message, reword};
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX};
 use crate::transaction::{Rules, Transaction, View, clear, copy_pair};
@@ -133,11 +133,12 @@ impl PartitionStore for LsmStore {
         true
     }
 
-    /// If another writer has taken the reserved disk space, this waits for space, because a failed sync is permanent.
+    /// A failed sync is permanent. This therefore waits for descriptors and memory, and for disk space if another writer
+    /// has taken the reserve.
     fn sync(&self) -> io::Result<()> {
         loop {
             match self.engine.sync() {
-                Err(error) if is_no_space(&error) => std::thread::sleep(RETRY_PAUSE),
+                Err(error) if is_no_space(&error) || is_shortage(&error) => std::thread::sleep(RETRY_PAUSE),
                 result => return result,
             }
         }

@@ -4,8 +4,8 @@
 //! repeated with new files, without trusting a file whose fsync has failed.
 
 use crate::changes::entry_bytes;
-use crate::directory::{checked_manifest_id, entries};
-use crate::error::classify;
+use crate::directory::{checked_manifest_id, entries, point_to_manifest};
+use crate::error::{classify, is_shortage};
 use crate::filter::Filters;
 use crate::keys::{self, Span};
 use crate::lock;
@@ -50,6 +50,8 @@ pub(crate) struct Tables {
     removing: Mutex<()>,
     /// Whether a failure has left another manifest on the disk than in memory.
     is_broken: AtomicBool,
+    /// Whether a shortage has interrupted a change whose files have not been deleted yet.
+    is_interrupted: AtomicBool,
     #[cfg(test)]
     pub(crate) injected_error: Mutex<Option<io::ErrorKind>>,
 }
@@ -79,6 +81,7 @@ impl Tables {
             writing: RwLock::default(),
             removing: Mutex::default(),
             is_broken: AtomicBool::new(false),
+            is_interrupted: AtomicBool::new(false),
             #[cfg(test)]
             injected_error: Mutex::default(),
         })
@@ -194,6 +197,11 @@ impl Tables {
     }
 
     fn change(&self, change: impl FnOnce() -> lsm_tree::Result<()>) -> io::Result<()> {
+        // The disk may point to the manifest of the interrupted change, which this change would overwrite in place.
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            self.delete_unregistered()?;
+        }
+
         let writing = self.writing.read().unwrap_or_else(PoisonError::into_inner);
         if self.is_broken.load(Ordering::Relaxed) {
             return Err(io::Error::other("the store could not replace its manifest; restart the node"));
@@ -204,6 +212,7 @@ impl Tables {
             Ok(Err(error)) => classify(error),
             Err(_) => return Err(io::Error::other("the storage engine panicked")),
         };
+        self.is_interrupted.fetch_or(is_shortage(&error), Ordering::Relaxed);
         drop(writing);
 
         if let Err(error) = self.delete_unregistered() {
@@ -215,7 +224,13 @@ impl Tables {
     /// The engine keeps the files of a failed attempt until it is opened again, so a full disk would stay full.
     fn delete_unregistered(&self) -> io::Result<()> {
         let _no_writer = self.writing.write().unwrap_or_else(PoisonError::into_inner);
-        if checked_manifest_id(self.path())? != self.tree.current_version().id() {
+        let id = self.tree.current_version().id();
+
+        // The engine opens files after it has replaced the pointer, so a shortage can leave the disk one manifest ahead.
+        if self.is_interrupted.load(Ordering::Relaxed) && !self.is_broken.load(Ordering::Relaxed) {
+            point_to_manifest(self.path(), id)?;
+        }
+        if checked_manifest_id(self.path())? != id {
             self.is_broken.store(true, Ordering::Relaxed);
             return Ok(());
         }
@@ -233,6 +248,7 @@ impl Tables {
         }
 
         *registered = remaining;
+        self.is_interrupted.store(false, Ordering::Relaxed);
         Ok(())
     }
 }

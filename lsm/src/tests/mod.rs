@@ -5,6 +5,7 @@ mod commands;
 mod conformance;
 mod failures;
 mod model;
+mod shortages;
 mod space;
 
 use crate::changes::Changes;
