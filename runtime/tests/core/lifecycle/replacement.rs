@@ -98,7 +98,7 @@ fn a_removal_during_a_replacement_does_not_report_that_the_group_is_absent() {
     sim.join_group(1, 3).expect("a new replica");
     sim.hold_disk = true;
     sim.receive(link, &frames::replacement_reply(FIRST_TOKEN, 5));
-    for expected in [Err(Unavailable::GroupFailed.into()), Ok(()), Err(Unavailable::NoSuchGroup.into())] {
+    for expected in [Err(ControlError::RemovalDelayed), Ok(()), Err(Unavailable::NoSuchGroup.into())] {
         let removed = sim.force_remove(1);
         sim.hold_disk = false;
         sim.settle();
