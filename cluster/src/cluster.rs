@@ -81,7 +81,7 @@ impl Cluster {
 
         // With a resolver, the catalog's addresses need not be used.
         let has_sockets = builder.config().listen.port() != TEST_CLUSTER_PORT;
-        let listen = Some(builder.config().listen).filter(|_| has_sockets && builder.options().resolver.is_none());
+        let listen = (has_sockets && builder.options().resolver.is_none()).then_some(builder.config().listen);
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
@@ -791,7 +791,6 @@ impl Cluster {
 impl PreparedCluster {
     /// Returns the cluster, and the future of its background work.
     #[cfg(feature = "simulation")]
-    #[must_use]
     pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
         let router = self.router(node.detached(), environment);
         let jobs = Jobs::default();

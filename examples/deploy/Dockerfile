@@ -1,7 +1,7 @@
 # Build from the root of the repository: docker build -f examples/deploy/Dockerfile -t raftyard .
 # The default seccomp profile blocks io_uring. For full speed, run the container with the seccomp.json in this directory.
 # See docs/server/deployment.md.
-FROM rust:1-bookworm AS source
+FROM rust:1.100-bookworm AS source
 WORKDIR /source
 COPY . .
 

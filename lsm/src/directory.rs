@@ -6,7 +6,7 @@ use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER, fsync_directory, rewri
 use raftyard_cluster::{Space, StoreErrorKind};
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -19,8 +19,6 @@ const TEMPORARY: &str = ".tmp";
 /// The last byte of the pointer to the manifest.
 const XXH3_CHECKSUM: u8 = 0;
 const PRIVATE_MODE: u32 = 0o700;
-/// A table has only a few sections.
-const SECTIONS_MAX: u32 = 1024;
 
 pub(crate) struct Directory {
     path: PathBuf,
@@ -68,7 +66,6 @@ impl Directory {
 
         self.make_private()?;
         checked_manifest_id(&tree)?;
-        entries(&tree.join(TABLES_FOLDER))?.iter().try_for_each(|table| check_section_count(table))?;
 
         // A killed process may not have synced its last manifest, and the engine is about to delete the previous one.
         fsync_directory(&tree)?;
@@ -159,28 +156,6 @@ pub(crate) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
     }
-}
-
-/// The engine allocates memory for a table's sections before it verifies their count, which could abort the process.
-fn check_section_count(table: &Path) -> io::Result<()> {
-    match section_count(&File::open(table)?) {
-        Some(count) if count > SECTIONS_MAX => {
-            Err(StoreErrorKind::Corrupt.error(format!("the trailer of {} is corrupt", table.display())))
-        }
-        _ => Ok(()),
-    }
-}
-
-/// A complete table ends with the position and the length of its list of sections.
-fn section_count(table: &File) -> Option<u32> {
-    let read = |position| {
-        let mut bytes = [0; 8];
-        table.read_exact_at(&mut bytes, position).ok().map(|()| bytes)
-    };
-
-    let position = read(table.metadata().ok()?.len().checked_sub(16)?)?;
-    let header = read(u64::from_le_bytes(position))?;
-    Some(u32::from_le_bytes(*header.strip_prefix(b"TOC!")?.first_chunk()?))
 }
 
 fn create_durably(path: &Path) -> io::Result<()> {

@@ -76,9 +76,9 @@ fn decode(bytes: &[u8]) -> Option<Configuration> {
     }
     let u64_at = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let mask_at = |at: usize| Some(u32::from_le_bytes(*rest.get(at..)?.first_chunk()?));
-    let member = |at: &[u8]| Some(Member { replica: ReplicaId(u64_at(at, 0)?), node: NodeId(u64_at(at, 8)?) });
+    let member = |at: &[u8; 16]| Some(Member { replica: ReplicaId(u64_at(at, 0)?), node: NodeId(u64_at(at, 8)?) });
     let parts = Parts {
-        members: members.chunks_exact(16).map(member).collect::<Option<Vec<Member>>>()?,
+        members: members.as_chunks().0.iter().map(member).collect::<Option<Vec<Member>>>()?,
         voters: mask_at(0)?,
         outgoing: mask_at(4)?,
         marked: mask_at(8)?,

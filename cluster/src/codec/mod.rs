@@ -12,7 +12,6 @@ mod tagged;
 pub(crate) use tagged::Tagged;
 
 use bytes::Bytes;
-use postcard::ser_flavors::{Flavor, Size};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use std::io;
@@ -33,31 +32,9 @@ impl Serialize for ByteString<'_> {
     }
 }
 
-struct Appending<'a>(&'a mut Vec<u8>);
-
-impl Flavor for Appending<'_> {
-    type Output = ();
-
-    #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<()> {
-        Ok(())
-    }
-}
-
 /// Appends a value without a version.
 pub(crate) fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
-    postcard::serialize_with_flavor(value, Appending(bytes)).expect("all values have a known length");
+    postcard::to_extend(value, bytes).expect("all values have a known length");
 }
 
 /// The start of an enum's variant with this number, which must be below 128.
@@ -72,7 +49,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
         return Bytes::copy_from_slice(&small[..=length]);
     }
     // A vector that grows could end up with twice the size of a large command, and the log would keep all of it.
-    let length = postcard::serialize_with_flavor(value, Size::default()).expect("all values have a known length");
+    let length = postcard::serialized_size(value).expect("all values have a known length");
     let mut bytes = Vec::with_capacity(1 + length);
     bytes.push(VERSION);
     append(&mut bytes, value);

@@ -73,7 +73,7 @@ pub(super) struct EntryEffect {
 }
 
 /// The effects of one batch.
-pub(super) type Effects = SmallVec<[EntryEffect; INLINE_EFFECTS_MAX]>;
+pub(super) type Effects = SmallVec<EntryEffect, INLINE_EFFECTS_MAX>;
 
 /// The parts of trails that a follower sends to a leader. The hashes of all runs share one buffer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

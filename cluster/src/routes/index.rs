@@ -77,7 +77,7 @@ impl Page {
     /// miss, in most of its steps.
     #[inline]
     fn count_heads_up_to(&self, head: u128) -> usize {
-        let runs = self.heads.chunks_exact(RUN_ENTRIES);
+        let runs = self.heads.as_chunks::<RUN_ENTRIES>().0.iter();
         let skipped = runs.map(|run| usize::from(run[RUN_ENTRIES - 1] <= head)).sum::<usize>() * RUN_ENTRIES;
 
         let run = self.heads[skipped..].iter().take(RUN_ENTRIES);

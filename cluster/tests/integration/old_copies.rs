@@ -105,7 +105,7 @@ fn an_old_copy_serves_nothing_while_its_peers_are_down_or_running() {
         // The transport may stop the copy first. It accepts a later start, and then the catalogs show the difference.
         let peers = [2, 3].map(|id| hosts.open(id, &config).unwrap());
         let reason = eventually("the copy is recognised", || match hosts.open(COPY, &config) {
-            Err(error) => Some(error.to_string()).filter(|_| matches!(error, OpenError::Mismatch(_))),
+            Err(error) => matches!(error, OpenError::Mismatch(_)).then(|| error.to_string()),
             Ok(copy) => {
                 assert_serves_nothing(&copy);
                 let error = copy.with_timeout(PATIENCE).read("a", "").wait().unwrap_err();

@@ -109,7 +109,7 @@ fn a_split_key_that_the_catalog_could_not_record_is_rejected() {
     let Err(OperationError::Rejected(Rejection::KeyTooLong(length))) = split(b'b', 4096) else {
         panic!("the key is accepted")
     };
-    let [_, (left, right), _] = [b'b', b'c', b'd'].map(|byte| split(byte, length).unwrap());
+    let [_, (left, right), _] = b"bcd".map(|byte| split(byte, length).unwrap());
     cluster.merge(&left, &eventually("the route", || cluster.route(&right.range().start))).wait().unwrap();
     settled(&cluster, "the reports", |status| status.partitions.len() == 3);
 }

@@ -64,8 +64,8 @@ impl ReplacementAnswer {
 
 fn encode(numbers: [u64; 3]) -> [u8; 24] {
     let mut bytes = [0; 24];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (place, number) in bytes.as_chunks_mut().0.iter_mut().zip(numbers) {
+        *place = number.to_le_bytes();
     }
     bytes
 }
@@ -74,8 +74,8 @@ fn decode(bytes: &[u8]) -> Result<[u64; 3], FrameError> {
     let bytes: &[u8; 24] =
         bytes.try_into().map_err(|_| FrameError::Body("a replica replacement message must be 24 bytes long"))?;
     let mut numbers = [0; 3];
-    for (number, place) in numbers.iter_mut().zip(bytes.chunks_exact(8)) {
-        *number = place.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
+    for (number, place) in numbers.iter_mut().zip(bytes.as_chunks().0) {
+        *number = u64::from_le_bytes(*place);
     }
     Ok(numbers)
 }

@@ -29,7 +29,7 @@ impl Budget {
     pub(crate) fn set_requests(&mut self, bytes: usize) -> bool {
         let (old, new) = (self.request_bytes, pooled(bytes));
         let update = |used: usize| Some(used - old + new).filter(|used| *used <= self.pool_bytes);
-        let fits = old == new || self.pools.in_flight_bytes.fetch_update(Relaxed, Relaxed, update).is_ok();
+        let fits = old == new || self.pools.in_flight_bytes.try_update(Relaxed, Relaxed, update).is_ok();
         if fits {
             self.request_bytes = new;
         }

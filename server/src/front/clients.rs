@@ -136,7 +136,7 @@ impl Clients {
         match class {
             Class::Client => {
                 let add = |count| (count < self.connections_max).then_some(count + 1);
-                self.counters.connections.fetch_update(Relaxed, Relaxed, add).is_ok()
+                self.counters.connections.try_update(Relaxed, Relaxed, add).is_ok()
             }
             Class::Control => open.control.len() < CONTROL_MAX && open.control.insert(id),
             Class::Excess => {

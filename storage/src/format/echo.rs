@@ -89,8 +89,8 @@ impl Echo {
         let arriving = if self.arriving { ARRIVING } else { 0 };
         let mut bytes = [0; ECHO_BYTES];
         let numbers = [self.group.0, self.replica.0, term, vote, last.term.0 | arriving, last.index.0 | mark];
-        for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (place, number) in bytes.as_chunks_mut().0.iter_mut().zip(numbers) {
+            *place = number.to_le_bytes();
         }
         bytes
     }

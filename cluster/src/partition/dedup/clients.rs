@@ -64,7 +64,7 @@ struct Session {
 /// A key, followed by a response. Short contents need no allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Contents {
-    bytes: SmallVec<[u8; 32]>,
+    bytes: SmallVec<u8, 32>,
     key_length: usize,
 }
 
@@ -243,8 +243,8 @@ impl Contents {
     #[inline]
     fn new(key: &[u8], response: &[u8]) -> Contents {
         let mut bytes = SmallVec::with_capacity(key.len() + response.len());
-        bytes.extend_from_slice(key);
-        bytes.extend_from_slice(response);
+        bytes.extend(key);
+        bytes.extend(response);
 
         Contents { bytes, key_length: key.len() }
     }

@@ -21,7 +21,7 @@ fn corrupt_all_but_the_last_batch(node: &Path) {
     let has_batch = |file: &&PathBuf| fs::read(file).expect("read")[2 * BLOCK_BYTES..].starts_with(b"RYBT");
     let last = segments.iter().rfind(has_batch).expect("a segment");
     let mut bytes = fs::read(last).expect("read");
-    let batches = bytes.chunks_exact(BLOCK_BYTES).skip(2).map(|block| block.starts_with(b"RYBT"));
+    let batches = bytes.as_chunks::<BLOCK_BYTES>().0.iter().skip(2).map(|block| block.starts_with(b"RYBT"));
     let end = 2 + batches.clone().rposition(|is_batch| is_batch).expect("a batch");
     assert!(batches.filter(|is_batch| *is_batch).count() > 3, "there is something to lose");
     bytes[2 * BLOCK_BYTES..end * BLOCK_BYTES].fill(0);

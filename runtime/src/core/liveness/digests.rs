@@ -336,8 +336,8 @@ fn hash(raft: &Raft, replica: ReplicaId, key: u64) -> u128 {
     let LogIndex(configuration) = raft.configuration_index();
     let known = [raft.group().0, replica.0, raft.term().0, configuration, last.index.0, last.term.0, raft.commit().0];
     let mut bytes = [0; 56];
-    for (chunk, number) in bytes.chunks_exact_mut(8).zip(known) {
-        chunk.copy_from_slice(&number.to_le_bytes());
+    for (chunk, number) in bytes.as_chunks_mut().0.iter_mut().zip(known) {
+        *chunk = number.to_le_bytes();
     }
     xxh3_128_with_seed(&bytes, key)
 }

@@ -20,7 +20,7 @@ impl Startup {
     /// Returns whether a command that adds up to `bytes` may proceed now.
     pub(super) fn try_grant(&self, bytes: usize, limit: impl Fn() -> u64) -> bool {
         let add = |granted: u64| Some(granted + bytes as u64).filter(|total| *total <= limit() / ALLOWANCE_DIVISOR);
-        bytes == 0 || self.is_over() || self.granted_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+        bytes == 0 || self.is_over() || self.granted_bytes.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     pub(super) fn is_over(&self) -> bool {

@@ -13,7 +13,8 @@ impl World {
         let (configuration, processes) = (raft.configuration(), &self.partitions.processes);
         // A node with a foreign store has groups with the same ids, which belong to another cluster.
         let running = |node: usize| {
-            Some(processes.get(node)?.as_ref()?.cluster.node()).filter(|_| !self.nodes[node].is_foreign())
+            let process = processes.get(node)?.as_ref()?;
+            (!self.nodes[node].is_foreign()).then(|| process.cluster.node())
         };
         let is_outside = |node: &usize| configuration.member_on(self.nodes[*node].id).is_none();
         let outsider = (0..self.nodes.len()).filter(is_outside).find_map(|node| Some((node, running(node)?)));

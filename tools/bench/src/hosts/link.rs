@@ -92,7 +92,7 @@ impl Link {
         let mut bytes = std::mem::take(&mut self.output.bytes);
         let start = bytes.len();
         bytes.extend_from_slice(&[0; LENGTH_BYTES]);
-        bytes = postcard::to_extend(message, bytes).expect("postcard supports all messages");
+        postcard::to_extend(message, &mut bytes).expect("postcard supports all messages");
         bytes.extend_from_slice(payload);
 
         let length = (bytes.len() - start - LENGTH_BYTES) as u32;
