@@ -14,8 +14,8 @@ use tempfile::TempDir;
 #[must_use]
 pub fn temp_dir() -> TempDir {
     let test = std::env::current_exe().expect("the test binary has a path");
-    // Cargo puts an integration test in `TARGET/PROFILE/deps`, and creates `TARGET/tmp` for it.
-    let on_disk = test.ancestors().nth(3).map(|target| target.join("tmp")).filter(|tmp| tmp.is_dir());
+    // Cargo puts an integration test somewhere below its target directory, and creates `TARGET/tmp` for it.
+    let on_disk = test.ancestors().map(|directory| directory.join("tmp")).find(|tmp| tmp.is_dir());
     tempfile::tempdir_in(on_disk.unwrap_or_else(std::env::temp_dir)).expect("the directory can be created")
 }
 

@@ -11,9 +11,10 @@ use std::process::Command;
 /// Cargo builds the examples together with the tests, except when a single test target is selected.
 fn example(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
-    let example = test.ancestors().nth(2).expect("a target folder").join("examples").join(name);
-    assert!(example.is_file(), "build it first: cargo build --profile test --example {name}");
-    example
+    let mut candidates = test.ancestors().map(|directory| directory.join("examples").join(name));
+
+    let example = candidates.find(|path| path.is_file());
+    example.unwrap_or_else(|| panic!("build it first: cargo build --profile test --example {name}"))
 }
 
 /// Runs an example and returns its standard output.
