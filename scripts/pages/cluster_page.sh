@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Checks the status page of a Cluster in a browser, with four real nodes and with the page of 100,000 partitions.
-# Needs Node.js, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
+# Needs Node.js 26, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
 # Usage: scripts/pages/cluster_page.sh [PROGRAM]
 # PROGRAM has the flags and the protocol of examples/ranges, which is the default.
 set -euo pipefail
@@ -10,7 +10,7 @@ cd "$(dirname "$0")/../.."
 out=$PWD/target/page
 CHROMIUM=${CHROMIUM:-$(command -v chromium)} || { echo "install chromium, or set CHROMIUM to a browser" >&2; exit 1; }
 mkdir -p "$out"
-[[ -d $out/node_modules ]] || npm install --silent --no-audit --prefix "$out" playwright-core@1.64.1
+npm install --silent --no-audit --prefix "$out" playwright-core@1.66.1
 
 if [[ -z $program ]]; then
     cargo build --locked -p raftyard-ranges-example --bin ranges

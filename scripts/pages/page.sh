@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks the status page in a browser, with three real nodes and with a node of 100,000 groups. It covers the dark and light
 # themes, and wide and narrow windows. It also checks the status page of the library.
-# Needs Node.js, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
+# Needs Node.js 26, and chromium on the PATH or in CHROMIUM. Leaves screenshots in target/page.
 # Usage: scripts/pages/page.sh
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../.."
 out=$PWD/target/page
 CHROMIUM=${CHROMIUM:-$(command -v chromium)} || { echo "install chromium, or set CHROMIUM to a browser" >&2; exit 1; }
 mkdir -p "$out"
-[[ -d $out/node_modules ]] || npm install --silent --no-audit --prefix "$out" playwright-core@1.64.1
+npm install --silent --no-audit --prefix "$out" playwright-core@1.66.1
 
 cargo build --locked --bin raftyard
 PAGE_FILE=$out/large.html cargo test --profile dev --locked -p raftyard-server --lib a_hundred_thousand_groups -- --ignored --nocapture

@@ -7,7 +7,7 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 # These versions are known to work. Newer versions should work too.
-PACKAGES=(grpcio==1.86.0 grpcio-tools==1.86.0)
+PACKAGES=(grpcio==1.86.1 grpcio-tools==1.86.1)
 
 case "${1:-}" in
 seeds)
@@ -20,14 +20,7 @@ kills)
     ;;
 python)
     venv=target/beacon-python
-    if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
-        echo "the Python members need python3 with its venv module: install it" >&2
-        exit 2
-    fi
-    if ! "$venv/bin/python" -c 'import grpc, grpc_tools' 2>/dev/null; then
-        python3 -m venv --clear "$venv"
-        "$venv/bin/pip" install --quiet --disable-pip-version-check --only-binary :all: "${PACKAGES[@]}"
-    fi
+    bash scripts/venv.sh "$venv" "${PACKAGES[@]}"
     if [[ -z "${2:-}" ]]; then
         cargo build -p raftyard-cli --bin raftyard --locked
     fi

@@ -1,6 +1,7 @@
 """Checks that an independent Python implementation of the documented messages can take part in a live cluster.
 
-Usage: python_members.py RAFTYARD (path of the binary; scripts/server/beacon.sh python builds it and installs the dependencies)
+Usage: python_members.py RAFTYARD
+RAFTYARD is the path of the binary. `scripts/server/beacon.sh python` builds it and installs the dependencies.
 
 Members 1 to 3 are `raftyard beacon` processes. This script acts as members 4 and 5, which reply to requests and send
 requests that no Raftyard member would send. Every response is compared with docs/beacon.md.
@@ -45,7 +46,7 @@ def generate(package):
     folder = pathlib.Path(tempfile.mkdtemp())
     (folder / f"{package}.proto").write_text(PROTO % package)
     arguments = ["protoc", f"-I{folder}", f"--python_out={folder}", f"--grpc_python_out={folder}"]
-    if protoc.main(arguments + [f"{package}.proto"]) != 0:
+    if protoc.main([*arguments, f"{package}.proto"]) != 0:
         sys.exit("protoc refused the messages")
     sys.path.insert(0, str(folder))
     return __import__(f"{package}_pb2"), __import__(f"{package}_pb2_grpc")
@@ -133,8 +134,10 @@ def run(program, addresses):
         answer = members[member].requestVote(raft.reqVote(**fields), timeout=WITHIN_SECONDS)
         return answer.term, answer.voteGranted
 
+    def everybody():
+        return [beat(member, term=-1) for member in range(3)]
+
     term, _ = beat(0, term=-1)
-    everybody = lambda: [beat(member, term=-1) for member in range(3)]
     checks.equal("a question is answered with the term", everybody(), [(term, False)] * 3)
     twin = rafts_grpc.RaftStub(channels[0]).heartbeat(rafts.hBeat(term=-1), timeout=WITHIN_SECONDS)
     checks.equal("also by the twin's name", (twin.term, twin.success), (term, False))
@@ -169,7 +172,9 @@ def run(program, addresses):
     term += 100
     checks.equal("a leader", beat(0, term=term, leaderId="4", version=3, config=b"color: red\n"), (term, True))
     checks.equal("a second one of the term", beat(0, term=term, leaderId="5", version=4, config=b"x: 1"), (term, False))
-    checks.equal("one whose term is over", beat(0, term=term - 1, leaderId="4", version=9, config=b"x: 1"), (term, False))
+    checks.equal(
+        "one whose term is over", beat(0, term=term - 1, leaderId="4", version=9, config=b"x: 1"), (term, False)
+    )
     checks.equal("an empty configuration", beat(0, term=term, leaderId="4", version=5), (term, True))
     kept = says(program, addresses[0], f"configuration  term {term} version 3, 11 bytes")
     checks.equal("the first leader's configuration counts", kept, True)
@@ -177,7 +182,7 @@ def run(program, addresses):
 
 
 def main(program):
-    servers, foreign = zip(*[start_foreign() for _ in range(2)])
+    servers, foreign = zip(*[start_foreign() for _ in range(2)], strict=True)
     addresses = free_addresses(3)
     with tempfile.TemporaryDirectory() as home:
         processes = list(start_members(program, addresses, list(foreign), home))

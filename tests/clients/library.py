@@ -8,16 +8,15 @@ import os
 import select
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 from servers import ROOT, WAIT_MAX_S, Cluster
 
 INSTALLED = ROOT / "target/clients"
 DRIVERS = {
-    "redis-py-5": [sys.executable, "redis_py.py", "2"],
-    "redis-py-8": [sys.executable, "redis_py.py", "3"],
-    "valkey-glide": [sys.executable, "valkey_glide.py"],
+    "redis-py-5": [f"{INSTALLED}/python/redis-py-5/bin/python", "redis_py.py", "2"],
+    "redis-py-8": [f"{INSTALLED}/python/redis-py-8/bin/python", "redis_py.py", "3"],
+    "valkey-glide": [f"{INSTALLED}/python/valkey-glide/bin/python", "valkey_glide.py"],
     "ioredis": ["node", "node.js", "ioredis"],
     "node-redis": ["node", "node.js", "nodeRedis"],
     "php-redis": ["php", "php_redis.php"],
@@ -37,12 +36,12 @@ class Library:
 
     def start(self) -> subprocess.Popen[str]:
         name, cluster = self.name, self.cluster
-        paths = {"PYTHONPATH": str(INSTALLED / name), "NODE_PATH": str(INSTALLED / "node_modules")}
+        paths = {"NODE_PATH": str(INSTALLED / "node_modules"), "PYTHONPYCACHEPREFIX": str(INSTALLED / "cache")}
         with open(cluster.home / f"log-{name}", "a") as log:
             return subprocess.Popen(
                 [*DRIVERS[name], cluster.password, *map(str, cluster.ports)],
                 cwd=Path(__file__).parent / "drivers",
-                env=os.environ | paths | {"PYTHONPYCACHEPREFIX": str(INSTALLED / "cache")},
+                env=os.environ | paths,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
