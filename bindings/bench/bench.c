@@ -5,7 +5,11 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { NODES = 3, IN_FLIGHT = 1024, VALUE_BYTES = 128, KEY_BYTES = 8, GROUPS_MAX = 10000 };
+constexpr int NODES = 3;
+constexpr int IN_FLIGHT = 1024;
+constexpr int VALUE_BYTES = 128;
+constexpr int KEY_BYTES = 8;
+constexpr int GROUPS_MAX = 10000;
 
 static const char ADDRESSES[] = "1=127.0.0.1:12981,2=127.0.0.1:12982,3=127.0.0.1:12983";
 static const uint8_t VALUE[VALUE_BYTES];
@@ -60,11 +64,11 @@ static void open_node(const char *path, const char *directory, int id) {
     if (is_cluster) {
         check(raftyard_options_set(options, "merge_bytes", "0"));
         for (int i = 1; i < groups; i++) check(raftyard_options_add_split(options, raftyard_text(keys[i])));
-        check(raftyard_open_cluster(options, &partitions, NULL, &nodes[id - 1]));
+        check(raftyard_open_cluster(options, &partitions, nullptr, &nodes[id - 1]));
     } else if (strcmp(path, "store") == 0) {
-        check(raftyard_open_store(options, &store, NULL, &nodes[id - 1]));
+        check(raftyard_open_store(options, &store, nullptr, &nodes[id - 1]));
     } else {
-        check(raftyard_open_engines(options, &engine, NULL, &nodes[id - 1]));
+        check(raftyard_open_engines(options, &engine, nullptr, &nodes[id - 1]));
     }
     raftyard_options_free(options);
 }
@@ -93,11 +97,11 @@ static void create_groups(void) {
         // The leader comes last, so that its first election succeeds.
         for (int turn = 1; turn <= NODES; turn++) {
             leaders[i] = nodes[(i + turn) % NODES];
-            check(raftyard_group_create(leaders[i], i + 1, members, NODES, i % NODES + 1, raftyard_wait(NULL)));
+            check(raftyard_group_create(leaders[i], i + 1, members, NODES, i % NODES + 1, raftyard_wait(nullptr)));
         }
     }
     for (int i = 0; i < groups; i++) {
-        while (propose(i, raftyard_wait(NULL)) != RAFTYARD_OK) usleep(20000);
+        while (propose(i, raftyard_wait(nullptr)) != RAFTYARD_OK) usleep(20000);
     }
 }
 

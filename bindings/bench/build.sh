@@ -16,7 +16,7 @@ cp "$release/examples/bench-rust" "$programs/rust"
 cp "$release/examples/store_bench" "$programs/store-rust"
 
 read -ra flags < <(pkg-config --cflags --libs raftyard)
-cc -O2 bindings/bench/bench.c "${flags[@]}" -o "$programs/c"
+cc -std=gnu23 -O2 bindings/bench/bench.c "${flags[@]}" -o "$programs/c"
 cmake -S bindings/cpp -B "$programs/cmake"
 cmake --build "$programs/cmake" --parallel "$(nproc)" --target bench store-bench
 cp "$programs/cmake/bench" "$programs/cpp"

@@ -20,19 +20,23 @@ done
 (umask 077 && RAFTYARD_ARCHIVE=$libdir/libraftyard.a "$here/../install.sh" 'a prefix' >/dev/null)
 diff /dev/null <(find 'a prefix' ! -perm -o=r)
 
+# Programs that were written for earlier releases include the header as C11.
+cc -std=c11 -Wall -Wextra -Wpedantic -Werror -fsyntax-only -I"$(pkg-config --variable includedir raftyard)" \
+    -x c - <<<'#include <raftyard.h>'
+
 # Usage: build PACKAGE SOURCE
 build() {
     local flags
     # shellcheck disable=SC2162 # pkg-config escapes a space with a backslash.
     read -a flags < <(pkg-config --cflags --libs "$1")
-    cc -std=c11 -D_GNU_SOURCE -g -Wall -Wextra -Wpedantic -Wno-unused-parameter -Werror -fsanitize=address,undefined \
+    cc -std=c23 -D_GNU_SOURCE -g -Wall -Wextra -Wpedantic -Wno-unused-parameter -Werror -fsanitize=address,undefined \
         -fno-sanitize-recover=all "$2" "${flags[@]}" -o "$(basename "$2" .c)"
 }
 
-# Runs a program in a new directory. Older sanitizers crash at random under the address randomisation of newer kernels.
+# Runs a program in a new directory.
 run() (
     cd "$(mktemp -d -p .)"
-    timeout 600 setarch -R "../$1" "${@:2}"
+    timeout 600 "../$1" "${@:2}"
 )
 
 new_certificate() {
@@ -69,4 +73,4 @@ run cluster
 run exits
 run mistakes
 run threads
-diff <(setarch -R ./page && setarch -R ./page || echo failed) <(printf 'the counter is %s\n' 1 2)
+diff <(./page && ./page || echo failed) <(printf 'the counter is %s\n' 1 2)

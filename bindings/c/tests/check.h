@@ -22,8 +22,8 @@ static inline void check(bool holds, const char *text, const char *file, int lin
 #define OK(call) check((call) == RAFTYARD_OK, #call, __FILE__, __LINE__)
 #define FAILS(call, code, text) CHECK((call) == (code) && strstr(raftyard_last_error(), text))
 #define EVENTUALLY(condition)                                            \
-    for (time_t deadline = time(NULL) + 120; !(condition); usleep(5000)) \
-    check(time(NULL) < deadline, #condition, __FILE__, __LINE__)
+    for (time_t deadline = time(nullptr) + 120; !(condition); usleep(5000)) \
+    check(time(nullptr) < deadline, #condition, __FILE__, __LINE__)
 // Repeats a request that an election can fail.
 #define RETRY(call) EVENTUALLY((call) == RAFTYARD_OK)
 #define RUN(test) (current_test = #test, puts(#test), fflush(stdout), test())
@@ -37,7 +37,7 @@ static raftyard_result *last;
 
 static inline raftyard_reply keep(void) {
     raftyard_result_free(last);
-    last = NULL;
+    last = nullptr;
     return raftyard_wait(&last);
 }
 
@@ -49,7 +49,7 @@ static inline uint64_t number_in(raftyard_bytes bytes) {
 }
 
 static inline bool contains(raftyard_bytes bytes, const char *text) {
-    return memmem(bytes.data, bytes.size, text, strlen(text)) != NULL;
+    return memmem(bytes.data, bytes.size, text, strlen(text)) != nullptr;
 }
 
 // Every callback calls this.

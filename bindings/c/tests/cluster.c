@@ -1,7 +1,8 @@
 // A cluster whose store has one counter for each key of one byte, and sends its snapshots as files.
 #include "check.h"
 
-enum { KEYS = 256, RECORDS_MAX = 1024 };
+constexpr int KEYS = 256;
+constexpr int RECORDS_MAX = 1024;
 
 typedef struct {
     uint64_t values[KEYS];
@@ -142,7 +143,7 @@ static raftyard_code finish(void *state, const raftyard_install *install, raftya
 
 static raftyard_code restore(void *state, const raftyard_range *range, raftyard_sink *sink, raftyard_output *output) {
     *sink = (raftyard_sink){.state = state, .finish = finish};
-    return raftyard_output_receive_files(output, staging, NULL, 0);
+    return raftyard_output_receive_files(output, staging, nullptr, 0);
 }
 
 static raftyard_code measure(void *state, const raftyard_range *range, uint64_t *bytes, raftyard_output *output) {
@@ -222,7 +223,7 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     FAILS(raftyard_cluster_set_option(first, "cores", "2", keep()), RAFTYARD_INVALID_OPTION, "shared setting");
     RETRY(raftyard_cluster_merge(first, a, keep()));
 
-    OK(raftyard_cluster_add_node(first, 2, address_of(2), NULL, keep()));
+    OK(raftyard_cluster_add_node(first, 2, address_of(2), nullptr, keep()));
     EVENTUALLY(raftyard_cluster_status(second, keep()) == RAFTYARD_OK && last->cluster->is_settled &&
                last->cluster->partitions[0]->membership->count == 2 && last->cluster->partitions[0]->bytes > 0);
     CHECK(last->cluster->partition_count == 1 && strcmp(last->cluster->nodes[0]->zone, "east") == 0);
@@ -233,7 +234,7 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     EVENTUALLY(raftyard_cluster_verify(second, a, keep()) == RAFTYARD_OK && last->comparison->unverified_count == 0);
     CHECK(last->comparison->differing_count == 0);
     RETRY(raftyard_cluster_command(first, "balancing pause", keep()));
-    OK(raftyard_node_http(first, "POST", "/command", NULL, raftyard_text("balancing resume"), keep()));
+    OK(raftyard_node_http(first, "POST", "/command", nullptr, raftyard_text("balancing resume"), keep()));
     CHECK(last->number == 403);
 
     RETRY(raftyard_cluster_backup(first, "backup", keep()));
@@ -292,7 +293,7 @@ static void scans_and_deletions_cross_partitions(void) {
     FAILS(raftyard_cluster_propose_with_id(node, id, a, a, keep()), RAFTYARD_REQUEST_ID_REUSED, "applied");
     CHECK(value_of(node, "a") == 2);
 
-    middle.end.data = NULL;
+    middle.end.data = nullptr;
     FAILS(raftyard_cluster_delete_range(node, middle, keep()), RAFTYARD_INVALID_ARGUMENT, "range.end");
     raftyard_node_free(node);
 }
@@ -338,7 +339,7 @@ static void a_backup_is_streamed_and_its_stream_is_always_released(void) {
     OK(raftyard_cluster_backup_to(node, &stream, &copy, keep()));
     CHECK(last->backup->partitions == 1 && last->backup->identity != 0 && copy.releases == 1);
     FAILS(raftyard_cluster_backup_to(node, &stream, &full, keep()), RAFTYARD_STORAGE, "the archive is full");
-    FAILS(raftyard_cluster_backup_to(NULL, &stream, &full, keep()), RAFTYARD_INVALID_ARGUMENT, "null");
+    FAILS(raftyard_cluster_backup_to(nullptr, &stream, &full, keep()), RAFTYARD_INVALID_ARGUMENT, "null");
     CHECK(full.releases == 2);
 
     OK(raftyard_canceller_new(&cancelled.canceller));
@@ -374,14 +375,14 @@ static void a_cluster_is_rebuilt_from_a_stopped_node(void) {
     OK(raftyard_cluster_propose(node, raftyard_text("a"), raftyard_text(""), keep()));
     raftyard_node_free(node);
 
-    raftyard_string inspect[] = {"inspect", "--new-id=2", "--address", address_of(2), "--out=survivor", NULL};
-    CHECK(recover(NULL, inspect) == 1 && strstr(last->message, "no disk"));
-    CHECK(recover(NULL, (raftyard_string[]){"mend", NULL}) == 2);
-    CHECK(raftyard_recover(NULL, NULL, NULL, NULL, 0, keep().result) == 2 && strstr(last->message, "null"));
+    raftyard_string inspect[] = {"inspect", "--new-id=2", "--address", address_of(2), "--out=survivor", nullptr};
+    CHECK(recover(nullptr, inspect) == 1 && strstr(last->message, "no disk"));
+    CHECK(recover(nullptr, (raftyard_string[]){"mend", nullptr}) == 2);
+    CHECK(raftyard_recover(nullptr, nullptr, nullptr, nullptr, 0, keep().result) == 2 && strstr(last->message, "null"));
 
     CHECK(recover(&state, inspect) == 0 && state.releases == 2);
-    CHECK(recover(NULL, (raftyard_string[]){"plan", "survivor", "--out=plan", NULL}) == 0 && last->data.size > 0);
-    CHECK(recover(&state, (raftyard_string[]){"apply", "plan", "--yes", NULL}) == 0 && state.releases == 3);
+    CHECK(recover(nullptr, (raftyard_string[]){"plan", "survivor", "--out=plan", nullptr}) == 0 && last->data.size > 0);
+    CHECK(recover(&state, (raftyard_string[]){"apply", "plan", "--yes", nullptr}) == 0 && state.releases == 3);
 
     node = open_node(2, 2, &state);
     CHECK(value_of(node, "a") == 1);
@@ -390,29 +391,29 @@ static void a_cluster_is_rebuilt_from_a_stopped_node(void) {
 
 static void *create_with_a_missing_node(void *node) {
     FORMAT(nodes, "1=%s,2=%s", address_of(1), address_of(2));
-    CHECK(raftyard_cluster_create(node, nodes, raftyard_wait(NULL)) != RAFTYARD_OK);
-    return NULL;
+    CHECK(raftyard_cluster_create(node, nodes, raftyard_wait(nullptr)) != RAFTYARD_OK);
+    return nullptr;
 }
 
 static void a_shutdown_ends_a_blocking_request(void) {
     static database state;
     raftyard_node *node = start(1, 2, &state);
     pthread_t thread;
-    CHECK(pthread_create(&thread, NULL, create_with_a_missing_node, node) == 0);
+    CHECK(pthread_create(&thread, nullptr, create_with_a_missing_node, node) == 0);
     // The checks also hold if the request starts after this pause.
     usleep(200000);
     OK(raftyard_node_shutdown(node));
-    CHECK(pthread_join(thread, NULL) == 0 && state.releases == 1);
+    CHECK(pthread_join(thread, nullptr) == 0 && state.releases == 1);
     raftyard_node_free(node);
 }
 
 static void *propose_until_cancelled(void *arguments) {
     void **handles = arguments;
     raftyard_bytes a = raftyard_text("a");
-    raftyard_limits limits = {.reply = raftyard_wait(NULL), .canceller = handles[1]};
+    raftyard_limits limits = {.reply = raftyard_wait(nullptr), .canceller = handles[1]};
 
     FAILS(raftyard_cluster_propose(handles[0], a, a, raftyard_within(&limits)), RAFTYARD_INTERRUPTED, "cancelled");
-    return NULL;
+    return nullptr;
 }
 
 static void expired_and_cancelled_requests_are_never_applied(void) {
@@ -427,7 +428,7 @@ static void expired_and_cancelled_requests_are_never_applied(void) {
     raftyard_node *node = open_node(1, 1, &state);
     pthread_t thread;
     void *handles[] = {node, canceller};
-    CHECK(pthread_create(&thread, NULL, propose_until_cancelled, handles) == 0);
+    CHECK(pthread_create(&thread, nullptr, propose_until_cancelled, handles) == 0);
 
     raftyard_limits blocking = {.reply = keep(), .timeout_us = 20000};
     CHECK(raftyard_cluster_propose(node, a, a, raftyard_within(&blocking)) == RAFTYARD_TIMED_OUT);
@@ -441,7 +442,7 @@ static void expired_and_cancelled_requests_are_never_applied(void) {
     OK(raftyard_cluster_propose(node, a, a, raftyard_within(&cancelled)));
     OK(raftyard_cluster_status(node, raftyard_within(&cancelled)));
     OK(raftyard_canceller_cancel(canceller));
-    CHECK(pthread_join(thread, NULL) == 0);
+    CHECK(pthread_join(thread, nullptr) == 0);
     raftyard_canceller_free(canceller);
 
     // The queue is first polled when its requests could succeed. Each token is the expected code.
@@ -459,7 +460,7 @@ static void expired_and_cancelled_requests_are_never_applied(void) {
 
     generous.reply = raftyard_within(&generous);
     FAILS(raftyard_cluster_status(node, generous.reply), RAFTYARD_INVALID_ARGUMENT, "limits->reply");
-    FAILS(raftyard_cluster_status(node, raftyard_within(NULL)), RAFTYARD_INVALID_ARGUMENT, "null");
+    FAILS(raftyard_cluster_status(node, raftyard_within(nullptr)), RAFTYARD_INVALID_ARGUMENT, "null");
 
     raftyard_node_free(node);
     raftyard_queue_free(queue);
@@ -490,7 +491,7 @@ static void the_kit_accepts_the_store_unless_it_never_clears(void) {
     raftyard_partition_callbacks callbacks = CALLBACKS;
     callbacks.release = free_database;
     // This store writes a file for each checksum, and the kit would ask for thousands of them.
-    callbacks.checksum = NULL;
+    callbacks.checksum = nullptr;
     raftyard_fixture fixture = {
         .size = sizeof fixture, .flags = RAFTYARD_FIXTURE_IN_MEMORY, .open = open_database, .key = one_byte_key,
     };
@@ -503,10 +504,10 @@ static void the_kit_accepts_the_store_unless_it_never_clears(void) {
 
     callbacks.clear = clear_nothing;
     FAILS(raftyard_check_storage(&fixture, &callbacks, 1, &report), RAFTYARD_MACHINE_FAILED, "broken rule: 8.");
-    CHECK(report == NULL);
+    CHECK(report == nullptr);
 
-    callbacks.clear = NULL;
-    FAILS(raftyard_check_storage(&fixture, &callbacks, 1, NULL), RAFTYARD_MACHINE_FAILED, "clear must not be null");
+    callbacks.clear = nullptr;
+    FAILS(raftyard_check_storage(&fixture, &callbacks, 1, nullptr), RAFTYARD_MACHINE_FAILED, "clear must not be null");
 }
 
 int main(void) {

@@ -25,7 +25,7 @@ static void *run_thread(void *argument) {
     // This key is newer than the library's keys, so its destructor runs last.
     CHECK(pthread_key_create(&key, run_node_in_destructor) == 0);
     CHECK(pthread_setspecific(key, &state) == 0);
-    return NULL;
+    return nullptr;
 }
 
 int main(void) {
@@ -34,8 +34,8 @@ int main(void) {
     run_node();
 
     pthread_t thread;
-    CHECK(pthread_create(&thread, NULL, run_thread, NULL) == 0);
-    CHECK(pthread_join(thread, NULL) == 0);
+    CHECK(pthread_create(&thread, nullptr, run_thread, nullptr) == 0);
+    CHECK(pthread_join(thread, nullptr) == 0);
     CHECK(state.value == 3);
 
     CHECK(atexit(run_node) == 0);

@@ -72,7 +72,7 @@ static void a_new_member_gets_a_snapshot_and_replaces_the_first(void) {
     RETRY(raftyard_group_compact(first, 1, index, keep()));
     raftyard_change change = {RAFTYARD_CHANGE_ADD_LEARNER, 2, 0};
     FAILS(raftyard_group_change(first, 1, &change, 1, raftyard_text(""), &wrong, keep()), RAFTYARD_CONFLICT, "99");
-    RETRY(raftyard_group_change(first, 1, &change, 1, raftyard_text("why"), NULL, keep()));
+    RETRY(raftyard_group_change(first, 1, &change, 1, raftyard_text("why"), nullptr, keep()));
     RETRY(raftyard_group_create_or_join(second, 1, (uint64_t[]){2, 1}, 2, 0, keep()));
     CHECK(value_on(second) == 1 && states[1].installs > 0 && states[0].members == 2);
     CHECK(status_on(first)->membership->members[1].kind == RAFTYARD_MEMBER_LEARNER);
@@ -84,7 +84,7 @@ static void a_new_member_gets_a_snapshot_and_replaces_the_first(void) {
     CHECK(last->comparison->differing_count == 0);
 
     raftyard_change swap[] = {{RAFTYARD_CHANGE_PROMOTE, 2, 0}, {RAFTYARD_CHANGE_REMOVE, 1, 0}};
-    EVENTUALLY((raftyard_group_change(first, 1, swap, 2, raftyard_text(""), NULL, keep()),
+    EVENTUALLY((raftyard_group_change(first, 1, swap, 2, raftyard_text(""), nullptr, keep()),
                 status_on(second)->role == RAFTYARD_ROLE_LEADER));
     RETRY(raftyard_group_remove(first, 1, false, keep()));
     CHECK(states[0].destroyed == 1 && value_on(second) >= 2);
@@ -126,7 +126,7 @@ static void a_failed_callback_stops_the_replica_and_is_reported(void) {
     bool reported[2] = {false, false};
     for (int subscriptions = 2; subscriptions > 0;) {
         const raftyard_result *item = next_result(queue);
-        reported[item->token] |= strstr(item->event ? item->event->text : item->message, "on fire") != NULL;
+        reported[item->token] |= strstr(item->event ? item->event->text : item->message, "on fire") != nullptr;
         subscriptions -= !item->has_more;
     }
     CHECK(reported[EVENTS] && reported[LOG]);

@@ -81,7 +81,7 @@ static void an_engine_in_memory_must_be_able_to_load_its_snapshots(void) {
     raftyard_engine_callbacks callbacks = {sizeof callbacks, .open = open_engine, .apply = apply, .snapshot = snapshot};
     raftyard_options *options = options_of(1);
     raftyard_node *node;
-    FAILS(raftyard_open_engines(options, &callbacks, NULL, &node), RAFTYARD_INVALID_ARGUMENT, "needs restore");
+    FAILS(raftyard_open_engines(options, &callbacks, nullptr, &node), RAFTYARD_INVALID_ARGUMENT, "needs restore");
     raftyard_options_free(options);
 }
 

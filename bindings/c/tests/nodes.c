@@ -4,8 +4,8 @@
 static void invalid_options_are_rejected_with_their_cause(void) {
     raftyard_options *options;
     FAILS(raftyard_options_new(RAFTYARD_ABI_VERSION + 1, 1, "data", &options), RAFTYARD_UNSUPPORTED, "newer");
-    FAILS(raftyard_options_new(RAFTYARD_ABI_VERSION, 1, NULL, &options), RAFTYARD_INVALID_ARGUMENT, "data_dir");
-    CHECK(options == NULL);
+    FAILS(raftyard_options_new(RAFTYARD_ABI_VERSION, 1, nullptr, &options), RAFTYARD_INVALID_ARGUMENT, "data_dir");
+    CHECK(options == nullptr);
     options = options_of(1);
     const char *cases[][3] = {
         {"colour", "red", "\"colour\" is not an option"}, {"heartbeat_interval", "100", "with a unit"},
@@ -22,23 +22,23 @@ static void invalid_options_are_rejected_with_their_cause(void) {
     counter state = {0};
     raftyard_node *node;
     FAILS(raftyard_open_engines(options, &ENGINE, &state, &node), RAFTYARD_INVALID_OPTION, "split_bytes applies only");
-    CHECK(node == NULL && state.releases == 1);
+    CHECK(node == nullptr && state.releases == 1);
     raftyard_options_free(options);
 }
 
 static void invalid_arguments_fail_only_their_request(void) {
     counter state = {0};
     raftyard_node *node = start_leader(&state);
-    raftyard_bytes empty = {NULL, 0}, null = {NULL, 3}, huge = raftyard_bytes_of("", SIZE_MAX);
+    raftyard_bytes empty = {nullptr, 0}, null = {nullptr, 3}, huge = raftyard_bytes_of("", SIZE_MAX);
     const raftyard_code invalid = RAFTYARD_INVALID_ARGUMENT;
     FAILS(raftyard_group_propose(node, 1, null, keep()), invalid, "command is null");
     FAILS(raftyard_group_propose(node, 1, huge, keep()), invalid, "length of command");
-    FAILS(raftyard_group_propose(node, 1, empty, raftyard_notify(NULL, 1)), invalid, "queue");
+    FAILS(raftyard_group_propose(node, 1, empty, raftyard_notify(nullptr, 1)), invalid, "queue");
     FAILS(raftyard_group_create(node, 2, &FIRST, 1000, 0, keep()), invalid, "at most 32");
     FAILS(raftyard_group_read(node, 1, 7, empty, keep()), invalid, "mode is 7");
     FAILS(raftyard_group_propose(node, 2, empty, keep()), RAFTYARD_NO_SUCH_GROUP, "no such group");
     FAILS(raftyard_cluster_status(node, keep()), RAFTYARD_UNSUPPORTED, "raftyard_open_cluster");
-    OK(raftyard_group_propose(node, 1, empty, raftyard_wait(NULL)));
+    OK(raftyard_group_propose(node, 1, empty, raftyard_wait(nullptr)));
     CHECK(value_on(node) == 1);
     raftyard_node_free(node);
 }
@@ -64,7 +64,7 @@ static void a_shorter_table_of_an_older_header_is_accepted(void) {
 
 static raftyard_bytes read_file(const char *path, char buffer[static 4096]) {
     FILE *file = fopen(path, "r");
-    CHECK(file != NULL);
+    CHECK(file != nullptr);
     size_t size = fread(buffer, 1, 4096, file);
     fclose(file);
     return raftyard_bytes_of(buffer, size);

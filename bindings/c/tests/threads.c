@@ -3,7 +3,10 @@
 
 #include "check.h"
 
-enum { THREADS = 4, WINDOW = 100, COMMANDS = 3000, COMMAND_BYTES_MAX = 8 << 10 };
+constexpr int THREADS = 4;
+constexpr int WINDOW = 100;
+constexpr int COMMANDS = 3000;
+constexpr int COMMAND_BYTES_MAX = 8 << 10;
 
 // Thread N proposes to group N + 1. A command's token is its thread and its number.
 typedef struct {
@@ -55,18 +58,18 @@ static void *propose(void *state) {
         self->sent++;
         OK(raftyard_group_propose(node, self->id + 1, command_of(token, buffer), raftyard_notify(queue, token)));
     }
-    return NULL;
+    return nullptr;
 }
 
 static void *shut_down(void *state) {
     OK(raftyard_node_shutdown(node));
-    return NULL;
+    return nullptr;
 }
 
 static void start(void) {
     const raftyard_engine_callbacks callbacks = {.size = sizeof callbacks, .open = open_engine, .apply = echo};
     raftyard_options *options = options_of(1);
-    OK(raftyard_open_engines(options, &callbacks, NULL, &node));
+    OK(raftyard_open_engines(options, &callbacks, nullptr, &node));
     raftyard_options_free(options);
     OK(raftyard_queue_new(&queue));
     memset(proposers, 0, sizeof proposers);
@@ -76,7 +79,7 @@ static void start(void) {
         OK(raftyard_group_create(node, id + 1, &(raftyard_member){.node = 1}, 1, 0, keep()));
         RETRY(raftyard_group_read(node, id + 1, RAFTYARD_READ_FOLLOWER, raftyard_text(""), keep()));
     }
-    for (int i = 0; i < THREADS; i++) CHECK(pthread_create(&proposers[i].thread, NULL, propose, &proposers[i]) == 0);
+    for (int i = 0; i < THREADS; i++) CHECK(pthread_create(&proposers[i].thread, nullptr, propose, &proposers[i]) == 0);
 }
 
 static void take_results(int count, bool is_stopping) {
@@ -97,7 +100,7 @@ static void take_results(int count, bool is_stopping) {
 }
 
 static void finish(void) {
-    for (int i = 0; i < THREADS; i++) CHECK(pthread_join(proposers[i].thread, NULL) == 0);
+    for (int i = 0; i < THREADS; i++) CHECK(pthread_join(proposers[i].thread, nullptr) == 0);
     raftyard_node_free(node);
     // No request has a second result.
     OK(raftyard_queue_post(queue, UINT64_MAX));
@@ -115,9 +118,9 @@ static void every_request_has_one_result_if_the_node_stops_under_load(void) {
     pthread_t stopper;
     start();
     take_results(COMMANDS, false);
-    CHECK(pthread_create(&stopper, NULL, shut_down, NULL) == 0);
+    CHECK(pthread_create(&stopper, nullptr, shut_down, nullptr) == 0);
     take_results((THREADS - 1) * COMMANDS, true);
-    CHECK(pthread_join(stopper, NULL) == 0);
+    CHECK(pthread_join(stopper, nullptr) == 0);
     finish();
 }
 

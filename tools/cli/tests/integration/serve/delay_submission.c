@@ -9,16 +9,16 @@
 
 typedef long syscall_fn(long, ...);
 
-static _Thread_local long countdown;
+static thread_local long countdown;
 
 long syscall(long call, long arg1, long arg2, long arg3, long arg4, long arg5, long arg6) {
     syscall_fn *real = (syscall_fn *)dlsym(RTLD_NEXT, "syscall");
     long returned = real(call, arg1, arg2, arg3, arg4, arg5, arg6);
     int saved = errno;
     if (call == SYS_io_uring_setup) {
-        countdown = strtol(getenv("DESCHEDULE_AT"), NULL, 10);
+        countdown = strtol(getenv("DESCHEDULE_AT"), nullptr, 10);
     } else if (call == SYS_io_uring_enter && --countdown == 0) {
-        poll(NULL, 0, 25);
+        poll(nullptr, 0, 25);
     }
     errno = saved;
     return returned;
