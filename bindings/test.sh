@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs a debug build of libraftyard under target/, and lints and tests the bindings with it.
-# Needs a C++ compiler, CMake, pkg-config, OpenSSL's command, RocksDB (librocksdb-dev), zstd (libzstd-dev),
+# Needs GCC 16, CMake 4.4, pkg-config, OpenSSL's command, RocksDB (librocksdb-dev), zstd (libzstd-dev),
 # cpp-httplib (libcpp-httplib-dev), GoogleTest and Go.
 # Usage: bindings/test.sh [c|cpp|go]...    (default: all)
 set -euo pipefail

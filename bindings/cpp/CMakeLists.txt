@@ -1,11 +1,14 @@
 # Builds the example, the benchmarks and the tests. The wrapper consists only of headers, which install.sh copies.
-cmake_minimum_required(VERSION 3.20)
+cmake_minimum_required(VERSION 4.4)
 set(CMAKE_BUILD_TYPE Release CACHE STRING "The type of the build")
 project(raftyard-cpp CXX)
 option(RAFTYARD_TESTS "Build the tests, which need GoogleTest" OFF)
 
-set(CMAKE_CXX_STANDARD 17)
+set(CMAKE_CXX_STANDARD 23)
+set(CMAKE_CXX_STANDARD_REQUIRED ON)
 set(CMAKE_CXX_EXTENSIONS OFF)
+# No source uses modules, and CMake leaves a scanned source out of a unity build.
+set(CMAKE_CXX_SCAN_FOR_MODULES OFF)
 add_compile_options(-Wall -Wextra -Wpedantic -Wshadow -Wconversion)
 
 find_package(raftyard REQUIRED)

@@ -4,8 +4,8 @@
 
 #include <raftyard.hpp>
 
-#include <algorithm>
 #include <ctime>
+#include <span>
 #include <thread>
 #include <unordered_map>
 
@@ -148,9 +148,9 @@ struct Benchmark {
         wait_until([&] {
             Result status = nodes[0].status();
             leaders.clear();
-            std::for_each_n(status->cluster->partitions, status->cluster->partition_count, [&](auto *partition) {
+            for (auto *partition : std::span(status->cluster->partitions, status->cluster->partition_count)) {
                 if (partition->is_measured && partition->leader != 0) leaders.push_back(&nodes[partition->leader - 1]);
-            });
+            }
             return status->cluster->is_settled && leaders.size() == groups;
         });
         measure([&](uint64_t number, auto reply) { leaders[number]->propose(keys[number], VALUE, std::move(reply)); });

@@ -5,6 +5,7 @@
 
 #include <malloc.h>
 
+#include <algorithm>
 #include <cmath>
 #include <ctime>
 #include <fstream>
@@ -240,7 +241,7 @@ Rate node_rate(const Settings &settings) {
 }
 
 double median(std::vector<Rate> rates, double Rate::*field) {
-    std::sort(rates.begin(), rates.end(), [&](Rate left, Rate right) { return left.*field < right.*field; });
+    std::ranges::sort(rates, {}, field);
     return rates[rates.size() / 2].*field;
 }
 
@@ -271,7 +272,7 @@ int main(int argc, char **argv) try {
         std::string word = argv[index];
         bool has_value = index + 1 < argc;
 
-        if (MEASUREMENTS.count(word)) names.push_back(word);
+        if (MEASUREMENTS.contains(word)) names.push_back(word);
         else if (word == "--dir" && has_value) settings.directory = argv[++index];
         else if (word == "--mib" && has_value) settings.mib = parse_number<uint16_t>(argv[++index], word);
         else if (word == "--seconds" && has_value) settings.seconds = parse_number<uint16_t>(argv[++index], word);

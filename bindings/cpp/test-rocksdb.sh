@@ -21,9 +21,9 @@ if [[ ! -v ROCKSDB_PREFIX && ! -d $rocksdb/include/rocksdb ]]; then
     micromamba create --quiet --yes --prefix "$rocksdb" --override-channels --channel conda-forge "rocksdb=$version"
 fi
 
-# The headers of RocksDB 11 need C++20. Naming a header prevents a silent fallback to the system's RocksDB.
+# Naming a header prevents a silent fallback to the system's RocksDB.
 cd "$root/bindings/cpp"
-compile=("${CXX:-c++}" -std=c++20 -Wall -Wextra -Werror -Iinclude -isystem "$rocksdb/include"
+compile=("${CXX:-c++}" -std=c++23 -Wall -Wextra -Werror -Iinclude -isystem "$rocksdb/include"
     -include "$rocksdb/include/rocksdb/version.h")
 if [[ $action == compile ]]; then
     exec "${compile[@]}" -I../c/include -fsyntax-only store_bench.cpp

@@ -15,7 +15,12 @@ cmake --build "$build" --parallel "$(nproc)"
 host=127.$((RANDOM % 250 + 1)).$((RANDOM % 250)).1
 awk '/^```/ { is_code = /cpp/; next } is_code' docs/library/cpp.md | sed "s/127\.0\.0\.1/$host/g" >"$build/words.cpp"
 read -ra flags < <(pkg-config --cflags --libs raftyard rocksdb)
-"${CXX:-c++}" -std=c++17 -Wall -Wextra -Werror "$build/words.cpp" -o "$build/words" "${flags[@]}"
+"${CXX:-c++}" -std=c++23 -Wall -Wextra -Werror "$build/words.cpp" -o "$build/words" "${flags[@]}"
+
+# Programs that were written for earlier releases include the headers as C++17.
+includedir=$(pkg-config --variable includedir raftyard)
+printf '#include "%s"\n' "$includedir"/raftyard.hpp "$includedir"/raftyard/*.hpp |
+    "${CXX:-c++}" -std=c++17 -Wall -Wextra -Wpedantic -Werror -fsyntax-only -I"$includedir" -x c++ -
 
 if command -v micromamba >/dev/null; then
     bindings/cpp/test-rocksdb.sh compile

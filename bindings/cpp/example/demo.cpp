@@ -3,6 +3,7 @@
 
 #include <iostream>
 #include <thread>
+#include <utility>
 
 namespace {
 
@@ -15,19 +16,15 @@ constexpr size_t IN_FLIGHT_MAX = 64;
 constexpr size_t SPLIT_BYTES = 128 << 10;
 constexpr size_t PARTITIONS_MIN = KEYS * VALUE_BYTES / SPLIT_BYTES;
 
-std::string padded(size_t number, size_t width) {
-    std::string digits = std::to_string(number);
-    return std::string(width - digits.size(), '0') + digits;
-}
-
-std::string key(size_t number) { return "key" + padded(number, 5); }
+std::string key(size_t number) { return std::format("key{:05}", number); }
+std::string value(size_t number) { return std::format("{:0{}}", number, VALUE_BYTES); }
 
 // One thread keeps many requests in flight.
 void fill(const std::vector<raftyard::Cluster> &nodes) {
     raftyard::Queue queue;
     for (size_t sent = 0, done = 0; done < KEYS; done += queue.poll()) {
         for (; sent < KEYS && sent < done + IN_FLIGHT_MAX; ++sent) {
-            std::string command = char{PUT} + padded(sent, VALUE_BYTES);
+            std::string command = char{PUT} + value(sent);
             nodes[sent % nodes.size()].propose_exactly_once(key(sent), command, queue.then(&raftyard::Result::check));
         }
     }
@@ -39,7 +36,7 @@ void wait_for_partitions(const raftyard::Cluster &host, size_t count) {
     for (auto deadline = std::chrono::steady_clock::now() + 3min; std::chrono::steady_clock::now() < deadline;) {
         std::string status = execute(host, "status");
         if (std::exchange(shown, status) != status) std::cout << "  " << status << std::endl;
-        if (status.find("settled") == 0 && host.local_partitions()->count >= count) return;
+        if (status.starts_with("settled") && host.local_partitions()->count >= count) return;
         std::this_thread::sleep_for(200ms);
     }
     throw std::runtime_error("the cluster has not settled within three minutes");
@@ -71,7 +68,7 @@ void run_demo() {
     wait_for_partitions(nodes[3], PARTITIONS_MIN / 2);
 
     std::string expected;
-    for (size_t number = 0; number < KEYS; ++number) expected += key(number) + "=" + padded(number, VALUE_BYTES) + "\t";
+    for (size_t number = 0; number < KEYS; ++number) expected += std::format("{}={}\t", key(number), value(number));
     if (execute(nodes[3], "scan " + std::to_string(KEYS + 1)) + "\t" != expected) {
         throw std::runtime_error("the scan has not returned the written pairs");
     }

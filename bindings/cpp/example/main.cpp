@@ -46,14 +46,14 @@ Flags parse_flags(const std::vector<std::string> &words) {
     for (const char *name : required) flags[name] = "";
     for (size_t index = 1; index < words.size(); ++index) {
         const std::string &word = words[index], name = word.substr(0, word.find('='));
-        if (flags.count(name) == 0) reject("the flag " + name + " is unknown");
-        if (switches.count(name) > 0) {
+        if (!flags.contains(name)) reject("the flag " + name + " is unknown");
+        if (switches.contains(name)) {
             if (name != word) reject(name + " takes no value");
             flags[name] = "true";
         } else if (name != word) {
             flags[name] = word.substr(name.size() + 1);
         } else {
-            if (++index == words.size() || words[index].find("--") == 0) reject(name + " needs a value");
+            if (++index == words.size() || words[index].starts_with("--")) reject(name + " needs a value");
             flags[name] = words[index];
         }
     }
@@ -80,7 +80,7 @@ std::string with_ids(const std::string &addresses) {
     std::istringstream stream(addresses);
     std::string list, address;
     for (int id = 1; std::getline(stream, address, ','); ++id) {
-        list += (id > 1 ? "," : "") + std::to_string(id) + "=" + address;
+        list += std::format("{}{}={}", id > 1 ? "," : "", id, address);
     }
     return list;
 }
@@ -168,7 +168,7 @@ int main(int argc, char **argv) try {
     std::vector<std::string> words(argv + 1, argv + argc);
     if (!words.empty() && words[0] == "recover") return run_recovery(words.begin() + 1, words.end());
 
-    if (std::any_of(words.begin(), words.end(), [](const auto &word) { return word == "--help" || word == "-h"; })) {
+    if (std::ranges::contains(words, "--help") || std::ranges::contains(words, "-h")) {
         std::cout << HELP;
     } else if (words.empty()) {
         run_demo();

@@ -4,6 +4,8 @@
 
 #include <algorithm>
 #include <map>
+#include <span>
+#include <utility>
 
 namespace {
 
@@ -29,7 +31,7 @@ std::string take_word(std::string_view &text) {
 }
 
 std::string write(const Cluster &cluster, char kind, const std::string &key, const std::string &value) {
-    if (key.find('=') != key.npos || value.find('\t') != value.npos) {
+    if (key.contains('=') || value.contains('\t')) {
         throw std::invalid_argument("a key cannot contain = and a value cannot contain a tab, because scans use them");
     }
     std::string problem = cluster.propose_exactly_once(key, kind + value).data();
@@ -49,7 +51,7 @@ std::string scan(const Cluster &cluster, std::string from, const std::string &co
     for (int64_t missing = parse_number<uint32_t>(count, "the count"); missing > 0;) {
         std::string response = cluster.read(from, std::to_string(missing)).data();
         size_t pairs_end = response.rfind('\t') + 1;
-        missing -= std::count(response.begin(), response.end(), '\t');
+        missing -= std::ranges::count(response, '\t');
         pairs.append(response, 0, pairs_end);
         from = response.substr(pairs_end);
         if (from.empty()) break;
@@ -59,7 +61,7 @@ std::string scan(const Cluster &cluster, std::string from, const std::string &co
 
 std::string last_range(const raftyard::Result &result) {
     auto [start, end] = raftyard::view(result->partitions[result->count - 1]->range);
-    return std::string(start).append("..").append(end.value_or(""));
+    return std::format("{}..{}", start, end.value_or(""));
 }
 
 std::string create(const Cluster &cluster, std::string_view words) {
@@ -77,16 +79,18 @@ std::string status(const Cluster &cluster) {
     raftyard::Result result = cluster.status();
     const raftyard_cluster_info &info = *result->cluster;
     std::map<uint64_t, size_t> replicas;
-    std::for_each_n(info.partitions, info.partition_count, [&](const raftyard_partition_info *partition) {
+    for (const raftyard_partition_info *partition : std::span(info.partitions, info.partition_count)) {
         const raftyard::Membership &membership = *partition->membership;
-        std::for_each_n(membership.members, membership.count, [&](auto member) { ++replicas[member.node]; });
-    });
+        for (const auto &member : std::span(membership.members, membership.count)) ++replicas[member.node];
+    }
+
     std::string summary = std::to_string(info.partition_count), problems;
-    std::for_each_n(info.nodes, info.node_count, [&](const raftyard_node_info *node) {
-        std::string id = std::to_string(node->id), problem = node->is_alive ? node->problem : "it is silent";
-        summary += " " + id + ":" + std::to_string(replicas[node->id]);
-        if (!problem.empty()) problems += " (node " + id + ": " + problem + ")";
-    });
+    for (const raftyard_node_info *node : std::span(info.nodes, info.node_count)) {
+        std::string_view problem = node->is_alive ? node->problem : "it is silent";
+        summary += std::format(" {}:{}", node->id, replicas[node->id]);
+        if (!problem.empty()) problems += std::format(" (node {}: {})", node->id, problem);
+    }
+
     return (!problems.empty() ? "degraded " : info.is_settled ? "settled " : "moving ") + summary + problems;
 }
 

@@ -6,8 +6,8 @@ set -euo pipefail
 root=$(realpath "$(dirname "$0")/../../..")
 build=$root/target/bindings/cpp-example
 if ! { command -v cmake && command -v "${CXX:-c++}" && pkg-config --exists rocksdb cpp-httplib; } &>/dev/null; then
-    echo "a build tool or a library is missing; on Debian, run:" \
-        "sudo apt-get install g++ make cmake pkg-config librocksdb-dev libcpp-httplib-dev" >&2
+    echo "a build tool or a library is missing; install GCC 16 and CMake 4.4, and on Debian, run:" \
+        "sudo apt-get install make pkg-config librocksdb-dev libcpp-httplib-dev" >&2
     exit 1
 fi
 if ! prefix=$(pkg-config --variable=prefix raftyard 2>/dev/null); then

@@ -7,6 +7,7 @@
 
 #include <charconv>
 #include <filesystem>
+#include <format>
 #include <limits>
 #include <string>
 #include <system_error>
@@ -15,8 +16,8 @@ template <class Number = uint64_t> Number parse_number(std::string_view text, co
     Number number = 0;
     auto [end, error] = std::from_chars(text.data(), text.data() + text.size(), number);
     if (error == std::errc() && end == text.data() + text.size()) return number;
-    auto maximum = std::to_string(std::numeric_limits<Number>::max());
-    throw std::invalid_argument(name + " must be a whole number of at most " + maximum);
+    Number maximum = std::numeric_limits<Number>::max();
+    throw std::invalid_argument(std::format("{} must be a whole number of at most {}", name, maximum));
 }
 
 [[noreturn]] inline void throw_errno(const std::string &message) {

@@ -33,7 +33,7 @@ inline std::vector<fs::path> files_named(const fs::path &directory, const std::s
         if (contains(entry.path().filename(), part)) found.push_back(entry);
     }
 
-    std::sort(found.begin(), found.end());
+    std::ranges::sort(found);
     return found;
 }
 

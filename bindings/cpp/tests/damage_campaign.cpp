@@ -133,7 +133,8 @@ private:
     }
 
     // Returns the first response that is not an error.
-    std::string response_to(const std::function<Result()> &request, int line = __builtin_LINE()) {
+    std::string response_to(const std::function<Result()> &request,
+                            std::source_location caller = std::source_location::current()) {
         std::string response;
         auto attempt = [&] {
             ++errors_;
@@ -142,7 +143,7 @@ private:
             return true;
         };
 
-        eventually(attempt, line);
+        eventually(attempt, caller);
         return response;
     }
 

@@ -64,7 +64,7 @@ struct Disk : rocksdb::FileSystemWrapper {
         for (fs::path file : fs::directory_iterator(directory + "/db")) {
             fs::path copy = image / "db" / file.filename();
             fs::copy_file(file, copy);
-            if (file != intact && synced.count(file)) fs::resize_file(copy, synced[file]);
+            if (file != intact && synced.contains(file)) fs::resize_file(copy, synced[file]);
         }
     }
 

@@ -35,13 +35,13 @@ struct LetterStore : PartitionStore {
             if (range.contains({&letter, 1})) found += letter;
         }
 
-        std::sort(found.begin(), found.end());
+        std::ranges::sort(found);
         return found;
     }
 
     bool scan_pairs(Range range, Direction direction, const PairVisitor &visit) override {
         std::string found = within(range);
-        if (direction == Direction::backward) std::reverse(found.begin(), found.end());
+        if (direction == Direction::backward) std::ranges::reverse(found);
 
         for (char letter : found) {
             if (!visit({&letter, 1}, {&letter, 1})) break;

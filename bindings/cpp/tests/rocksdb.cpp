@@ -155,7 +155,7 @@ TEST_F(RocksStore, ALargeSnapshotIsWrittenInStepsAndBypassesLevelZero) {
     EXPECT_GE(other.install(*store.snapshot({}), {}, {}), 33U);
     std::vector<rocksdb::LiveFileMetaData> tables;
     other.db().GetLiveFilesMetaData(&tables);
-    EXPECT_EQ(std::count_if(tables.begin(), tables.end(), [](auto &table) { return table.level > 0; }), 2);
+    EXPECT_EQ(std::ranges::count_if(tables, [](auto &table) { return table.level > 0; }), 2);
 
     other.put({{key(511) + "-between-the-tables", "old"}});
     other.install(*store.snapshot({}), {}, {});

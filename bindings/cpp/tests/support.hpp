@@ -6,18 +6,21 @@
 #include <gtest/gtest.h>
 #include <raftyard.hpp>
 
+#include <algorithm>
 #include <atomic>
 #include <map>
+#include <source_location>
 #include <thread>
 
 using namespace raftyard;
 using namespace std::chrono_literals;
 namespace fs = std::filesystem;
 
-inline bool contains(const std::string &text, const std::string &part) { return text.find(part) != text.npos; }
+inline bool contains(const std::string &text, const std::string &part) { return text.contains(part); }
 
 // Repeats `holds` until it returns true without an `Error`.
-inline void eventually(const std::function<bool()> &holds, int line = __builtin_LINE()) {
+inline void eventually(const std::function<bool()> &holds,
+                       std::source_location caller = std::source_location::current()) {
     std::string last_error = "none";
     for (auto deadline = std::chrono::steady_clock::now() + 2min; std::chrono::steady_clock::now() < deadline;) {
         try {
@@ -27,7 +30,8 @@ inline void eventually(const std::function<bool()> &holds, int line = __builtin_
         }
         std::this_thread::sleep_for(20ms);
     }
-    throw std::runtime_error("the wait in line " + std::to_string(line) + " has timed out; last error: " + last_error);
+    throw std::runtime_error(
+        std::format("the wait at {}:{} has timed out; last error: {}", caller.file_name(), caller.line(), last_error));
 }
 
 // Returns the error of a call, or an error with RAFTYARD_OK.

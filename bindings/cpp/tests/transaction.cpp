@@ -75,7 +75,7 @@ TEST_F(Ranges, DeletionsAndScansInBothDirectionsMatchAModel) {
             store.unchecked_command(*batch, partition, [&](auto &transaction) {
                 write_randomly(transaction);
                 check_random_scan(transaction, every_key, [&] { write_randomly(transaction); });
-                EXPECT_EQ(transaction.get("130").has_value(), model.count("130") > 0);
+                EXPECT_EQ(transaction.get("130").has_value(), model.contains("130"));
             });
         }
         store.commit(*batch);
