@@ -55,13 +55,13 @@ def main() -> int:
         status = INTERRUPTED
     if not options.build_only:
         for path, text in render().items():
-            path.write_text(text, encoding="utf-8")
+            path.write_text(text)
             log(f"wrote {path}")
     return status
 
 
 def check() -> int:
-    outdated = [path for path, text in render().items() if path.read_text(encoding="utf-8") != text]
+    outdated = [path for path, text in render().items() if path.read_text() != text]
     for path in outdated:
         log(f"{path} does not match the stored results; run scripts/bench/figures.sh --render")
     return int(bool(outdated))

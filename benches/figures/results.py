@@ -9,7 +9,7 @@ from typing import Any
 DIRECTORY = Path(__file__).resolve().parent / "results"
 
 # The figures of one case in one round.
-Sample = dict[str, Any]
+type Sample = dict[str, Any]
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class Results:
         (DIRECTORY / f"{subject}.json").write_text(json.dumps(asdict(self), indent=1) + "\n")
 
     @staticmethod
-    def load(subject: str) -> "Results | None":
+    def load(subject: str) -> Results | None:
         path = DIRECTORY / f"{subject}.json"
         if not path.exists():
             return None

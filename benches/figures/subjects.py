@@ -86,7 +86,7 @@ def _method(stored: list[Results], usual: Origin) -> str:
 
 def _replace(page: Path, regions: dict[str, str]) -> str:
     try:
-        return replace_regions(page.read_text(encoding="utf-8"), regions)
+        return replace_regions(page.read_text(), regions)
     except LookupError as error:
         raise RunError(f"{page}: {error}; restore them, and run scripts/bench/figures.sh --render") from error
 

@@ -335,10 +335,10 @@ class Run:
 
 
 def evict_from_cache(directory: Path) -> None:
-    for parent, _, names in os.walk(directory):
+    for parent, _, names in directory.walk():
         for name in names:
             # A compaction may have deleted the file.
-            with contextlib.suppress(FileNotFoundError), Path(parent, name).open("rb") as file:
+            with contextlib.suppress(FileNotFoundError), (parent / name).open("rb") as file:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 

@@ -20,7 +20,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Literal, Protocol
 
@@ -33,7 +33,7 @@ KEYS = [f"key{number:02}" for number in range(32)]
 WRITES_PER_STEP = 30
 PAUSE_SECONDS = 0.02
 
-Outcome = Literal["acknowledged", "rejected", "unknown"]
+type Outcome = Literal["acknowledged", "rejected", "unknown"]
 
 
 class Product(Protocol):
@@ -187,7 +187,7 @@ class Load:
         self.is_running = True
 
     @contextlib.contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self) -> Generator[None]:
         steps: list[Callable[[int, random.Random], bool]] = [self.write] * NODES
         steps.append(lambda _, choices: self.product.restructure(choices))
         threads = [threading.Thread(target=self.repeat, args=pair, daemon=True) for pair in enumerate(steps)]

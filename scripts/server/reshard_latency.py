@@ -141,8 +141,7 @@ def run(args: argparse.Namespace, ports: list[int]) -> int:
     write, read = ([b"HSET", tag], [b"HGET", tag]) if args.hash else ([b"MSET"], [b"GET"])
     wait_until_healthy(args)
     client = Client(ports)
-    for first in range(0, args.keys, BATCH):
-        numbers = range(first, min(first + BATCH, args.keys))
+    for numbers in itertools.batched(range(args.keys), BATCH, strict=False):
         client.ask(*write, *(word for number in numbers for word in (b"%s%d" % (tag, number), value_of(number))))
     wait_until_healthy(args)
     print(f"seed {args.seed}: {args.keys} {'fields' if args.hash else 'keys'} in slot {slot}", flush=True)

@@ -2,7 +2,6 @@
 """Applies the planted bugs in tests/planted to a copy of the sources. See docs/internals/testing.md for the format."""
 
 import argparse
-import os
 import re
 import shutil
 import sys
@@ -77,12 +76,12 @@ def main() -> None:
 
 def list_files(root: Path) -> Iterator[Path]:
     """Lists the files of a source tree, which need not be a Git checkout, without build output and node data."""
-    for directory, folders, names in os.walk(root):
-        parent = Path(directory).relative_to(root)
+    for directory, folders, names in root.walk():
+        parent = directory.relative_to(root)
         folders[:] = [name for name in folders if name not in SKIPPED_NAMES and parent / name != Path("data")]
 
         for name in names:
-            if name not in SKIPPED_NAMES and Path(directory, name).is_file():
+            if name not in SKIPPED_NAMES and (directory / name).is_file():
                 yield parent / name
 
 
@@ -170,7 +169,7 @@ def is_code(line: str) -> bool:
 
 
 def read(file: Path) -> str:
-    return (ROOT / file).read_text(encoding="utf-8")
+    return (ROOT / file).read_text()
 
 
 if __name__ == "__main__":

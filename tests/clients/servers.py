@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -66,7 +66,7 @@ def wait_until(what: str, holds: Callable[[], bool]) -> None:
 
 
 @contextmanager
-def folder() -> Iterator[Path]:
+def folder() -> Generator[Path]:
     """Yields a directory on disk. After a failure, the directory and its logs are kept."""
     (ROOT / "target").mkdir(exist_ok=True)
     path = Path(tempfile.mkdtemp(prefix="servers-", dir=ROOT / "target"))
@@ -113,7 +113,7 @@ class Cluster:
 
 
 @contextmanager
-def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str = "") -> Iterator[Cluster]:
+def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str = "") -> Generator[Cluster]:
     require(binary.resolve(), "run cargo build --release, or name another with --binary")
     with folder() as home:
         nodes = Cluster([str(binary.resolve()), "serve", *flags], home, core_ports, password)
@@ -128,7 +128,7 @@ def cluster(binary: Path, flags: Sequence[str], core_ports: bool, password: str 
 
 
 @contextmanager
-def redis_server(*more_flags: str) -> Iterator[int]:
+def redis_server(*more_flags: str) -> Generator[int]:
     """Starts a Redis that fsyncs every write, and yields its port."""
     require("redis-server", "run apt-get install redis-server")
     port = free_ports(1)
@@ -143,7 +143,7 @@ def redis_server(*more_flags: str) -> Iterator[int]:
 
 
 @contextmanager
-def replicated_redis() -> Iterator[int]:
+def replicated_redis() -> Generator[int]:
     """Like `redis_server`, with two replicas that also fsync. The primary replies without waiting for them."""
     with redis_server("--repl-diskless-sync-delay", "0") as port:
         flags = ["--replicaof", HOST, str(port)]

@@ -1,5 +1,6 @@
 """Clients that write new keys through redis-py's cluster client and record the latency of each write."""
 
+import itertools
 import logging
 import threading
 import time
@@ -85,8 +86,7 @@ class Writers:
 def verify(ips: list[str], acknowledged: list[int]) -> None:
     names = sorted(key(writer, number) for writer, count in enumerate(acknowledged) for number in range(count))
     client = RedisCluster(ips[0], PORT, protocol=2)
-    for offset in range(0, len(names), BATCH):
-        batch = names[offset : offset + BATCH]
+    for batch in itertools.batched(names, BATCH, strict=False):
         for name, found in zip(batch, client.mget_nonatomic(batch), strict=True):
             if found != value(name):
                 raise SystemExit(f"{name} was acknowledged, and is {found!r}")

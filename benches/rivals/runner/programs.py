@@ -34,7 +34,7 @@ GO_SLOTS_PER_CPU = {"nats": 1, "redis": 1}
 GO_SLOTS_PER_CPU_DEFAULT = 4
 
 # One window's JSON, as the program wrote it.
-Report = dict[str, Any]
+type Report = dict[str, Any]
 
 
 class Case(NamedTuple):

@@ -25,7 +25,7 @@ class Spread:
     max: float
 
     @staticmethod
-    def of(values: Sequence[float]) -> "Spread":
+    def of(values: Sequence[float]) -> Spread:
         return Spread(statistics.median(values), min(values), max(values))
 
     def __str__(self) -> str:
@@ -72,7 +72,7 @@ def render(names: Sequence[str], cases: Mapping[Case, Mapping[str, Summary]]) ->
     widths = [max(map(len, column)) for column in zip(*all_rows, strict=True)]
 
     def align(row: Sequence[str]) -> str:
-        return "   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:])]).rstrip()
+        return "   ".join([row[0].ljust(widths[0]), *map(str.rjust, row[1:], widths[1:], strict=True)]).rstrip()
 
     lines = list(map(align, heading))
     for case, rows in blocks.items():
