@@ -31,7 +31,7 @@ while read -r path operation groups expected; do
     (($# == 0)) || [[ " $* " == *" $path "* ]] || continue
     out=target/instructions/$path-$operation-$groups.out heartbeats=0
     [[ $operation != heartbeats ]] || heartbeats=$times
-    valgrind -q --tool=callgrind --toggle-collect="*measured_$operation" --callgrind-out-file="$out" \
+    valgrind -q --tool=callgrind --toggle-collect="turns::measured_$operation*" --callgrind-out-file="$out" \
         target/instructions/release/turns --path "$path" --groups "$groups" --writes "$times" --heartbeats "$heartbeats" >/dev/null
     counted=$(($(sed -n 's/^totals: //p' "$out") / times))
     change=$(awk "BEGIN { print ($counted / $expected - 1) * 100 }")
