@@ -90,8 +90,7 @@ func (c *Cluster) stream(ctx context.Context, s *streamCallee) (BackupReport, er
 		<-s.released
 	}
 
-	var failure *Error
-	if errors.As(err, &failure) && failure.cause == nil {
+	if failure, ok := errors.AsType[*Error](err); ok && failure.cause == nil {
 		failure.cause = s.err
 	}
 	return report, err

@@ -124,9 +124,8 @@ func TestABadHTTPRequestIsNotReportedAsAnUnavailableNode(t *testing.T) {
 func TestAClosedNodeAndAFailedStartLeakNothing(t *testing.T) {
 	config, freed := configs(t, 1)[0], make(chan struct{}, 2)
 	open := func() (*raftyard.Cluster, error) {
-		// A mapStore refers to itself, which would prevent its finalizer from running.
-		store := &struct{ *mapStore }{newMapStore()}
-		runtime.SetFinalizer(store, func(any) { freed <- struct{}{} })
+		store := newMapStore()
+		runtime.AddCleanup(store, func(freed chan struct{}) { freed <- struct{}{} }, freed)
 		return raftyard.OpenCluster(config, store)
 	}
 	descriptors := func() int { return len(must(os.ReadDir("/proc/self/fd"))) }

@@ -6,14 +6,15 @@
 #define CALL(target, ...) NOTIFY(target, __VA_ARGS__, .output = output)
 
 // The state of an engine is its handle and this bit, which saves a call into Go after every batch.
-#define IN_MEMORY ((uintptr_t)1 << 63)
+static constexpr uintptr_t IN_MEMORY = (uintptr_t)1 << 63;
 #define ENGINE(state) ((uintptr_t)(state) & ~IN_MEMORY)
 
-enum { CACHE_LINE_BYTES = 64, PRELOADED_BYTES_MAX = 256 };
+static constexpr size_t CACHE_LINE_BYTES = 64;
+static constexpr size_t PRELOADED_BYTES_MAX = 256;
 
 // The library asks for the durable position after every batch, so OP_APPLY of a durable engine also returns it. The
 // position is valid only for the next callback on the same thread.
-static _Thread_local struct {
+static thread_local struct {
     bool is_valid;
     void *engine;
     raftyard_position position;
@@ -388,10 +389,10 @@ raftyard_fixture bridge_fixture(bool has_command, bool has_query, bool has_key, 
         .size = sizeof(raftyard_fixture),
         .release = release,
         .open = fixture_open,
-        .command = has_command ? fixture_command : NULL,
-        .query = has_query ? fixture_query : NULL,
-        .key = has_key ? fixture_key : NULL,
-        .lose_power = can_lose_power ? fixture_lose_power : NULL,
+        .command = has_command ? fixture_command : nullptr,
+        .query = has_query ? fixture_query : nullptr,
+        .key = has_key ? fixture_key : nullptr,
+        .lose_power = can_lose_power ? fixture_lose_power : nullptr,
     };
 }
 

@@ -112,7 +112,7 @@ var keepingNodes = map[string]func(*testing.T, raftyard.Config, *keeper) asyncPr
 // echoBursts sends commands of several sizes, many of which share a batch, and checks each response.
 func echoBursts(t *testing.T, propose asyncProposer) {
 	results := make(chan error, 50)
-	for burst := 0; burst < 30; burst++ {
+	for burst := range 30 {
 		for i := 0; i < cap(results); i++ {
 			command := strings.Repeat(fmt.Sprint(burst, i), i%7*10)
 			check(propose([]byte(command), func(response []byte, err error) {

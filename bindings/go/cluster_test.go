@@ -159,7 +159,7 @@ func TestAClusterKeepsItsDataAcrossSplitsMergesAndRestarts(t *testing.T) {
 	cluster := startCluster(t, config, store)
 	equal(t, string(must(cluster.Propose(ctx, key, []byte("a")))), "a")
 	equal(t, string(must(cluster.ProposeExactlyOnce(ctx, key, []byte("b")))), "ab")
-	for i := 0; i < 2; i++ {
+	for range 2 {
 		equal(t, string(must(cluster.ProposeWithID(ctx, []byte("id"), key, []byte("c")))), "abc")
 	}
 	failsWith(t, errorOf(cluster.Read(ctx, key, []byte("bad query"))), raftyard.ErrMachineFailed, "panic: bad query")

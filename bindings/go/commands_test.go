@@ -5,7 +5,7 @@ import "testing"
 func TestAnOversizedBufferIsNotKeptForTheNextBatch(t *testing.T) {
 	oversized := make([]byte, 0, idleBufferBytesMax+1)
 	// With the race detector, a pool drops some of its values at random.
-	for i := 0; i < 20; i++ {
+	for range 20 {
 		for _, buffers := range []*applyBuffers{{data: oversized}, {responses: oversized}} {
 			buffers.finish(nil)
 			if (call{}).takeBuffers(0, 0) == buffers {

@@ -34,8 +34,7 @@ func cString(text string) *C.char {
 // cStrings returns an array that C may read while the strings are pinned.
 func cStrings(texts []string, pinner *runtime.Pinner) []C.raftyard_string {
 	return convertAll(texts, func(text string) C.raftyard_string {
-		// cString may return a constant, which Go 1.21 cannot pin.
-		converted := (*C.char)(unsafe.Pointer(cData([]byte(text + "\x00"))))
+		converted := cString(text)
 		pinner.Pin(converted)
 		return converted
 	})

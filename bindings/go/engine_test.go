@@ -170,7 +170,7 @@ func TestALearnerReceivesASnapshotOfSeveralChunks(t *testing.T) {
 	first, sent := startEngines(t, all[0], behaviour{})
 	second, received := startEngines(t, all[1], behaviour{})
 	leader, learner, part := lead(t, first, 1), second.Group(1), strings.Repeat("0123456", 20_000)
-	for i := 0; i < 4; i++ {
+	for range 4 {
 		must(leader.Propose(ctx, []byte(part)))
 	}
 	addLearner(t, leader, learner)
@@ -278,7 +278,7 @@ func TestDurableLimitsTheCompactionAndIsCalledAfterEveryBatch(t *testing.T) {
 	behind, ahead := lead(t, node, 1), lead(t, node, 2)
 	durable := must(behind.Propose(ctx, []byte("fsync"))).Index
 	unsynced := must(behind.Propose(ctx, []byte("write"))).Index
-	for i := 0; i < 5; i++ {
+	for range 5 {
 		check(ahead.Compact(ctx, must(ahead.Propose(ctx, []byte("fsync"))).Index))
 		read(t, behind)
 		equal(t, behind.Compact(ctx, unsynced) != nil, true)

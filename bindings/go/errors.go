@@ -40,14 +40,14 @@ func (e *Error) Unwrap() error { return e.cause }
 
 // IsRetryable reports whether repeating a failed request is safe and may succeed.
 func IsRetryable(err error) bool {
-	var known *Error
-	return errors.As(err, &known) && known.Retryable
+	known, ok := errors.AsType[*Error](err)
+	return ok && known.Retryable
 }
 
 // IsOutcomeUnknown reports whether a failed request may have taken effect, or may still do so.
 func IsOutcomeUnknown(err error) bool {
-	var known *Error
-	return errors.As(err, &known) && known.OutcomeUnknown
+	known, ok := errors.AsType[*Error](err)
+	return ok && known.OutcomeUnknown
 }
 
 // ErrDeclined is returned by an optional method of your storage to get the default behaviour, or to postpone a snapshot.

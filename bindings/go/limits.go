@@ -13,7 +13,7 @@ import (
 )
 
 // limits passes the deadline and the end of one request's context to the library. A request whose context never ends
-// has nil limits. The receiver of a request must refer to the limits, because their finalizer frees the canceller.
+// has nil limits. The receiver of a request must refer to the limits, because their cleanup frees the canceller.
 type limits struct {
 	canceller *C.raftyard_canceller
 	// deadline is a time of clock, or 0.
@@ -34,7 +34,7 @@ func clock() C.int64_t {
 func newLimits() *limits {
 	l := new(limits)
 	C.raftyard_canceller_new(&l.canceller)
-	runtime.SetFinalizer(l, func(l *limits) { C.raftyard_canceller_free(l.canceller) })
+	runtime.AddCleanup(l, func(canceller *C.raftyard_canceller) { C.raftyard_canceller_free(canceller) }, l.canceller)
 	return l
 }
 

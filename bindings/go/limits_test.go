@@ -109,12 +109,9 @@ func TestACancellationAffectsNoOtherRequest(t *testing.T) {
 	defer end()
 
 	var running sync.WaitGroup
-	for i := 0; i < 16; i++ {
-		running.Add(1)
-		go func() {
-			defer running.Done()
-
-			for round := 0; round < 30; round++ {
+	for range 16 {
+		running.Go(func() {
+			for round := range 30 {
 				racing, cancel := context.WithCancel(ctx)
 				time.AfterFunc(time.Duration(round)*100*time.Microsecond, cancel)
 				_ = group.ProposeAsyncContext(racing, nil, nil)
@@ -123,7 +120,7 @@ func TestACancellationAffectsNoOtherRequest(t *testing.T) {
 
 				must(group.Propose(live, nil))
 			}
-		}()
+		})
 	}
 	running.Wait()
 }

@@ -1,5 +1,6 @@
 package raftyard
 
+// #cgo CFLAGS: -std=gnu23
 // #cgo !raftyard_static pkg-config: raftyard
 // #cgo raftyard_static pkg-config: raftyard-static
 // #include <raftyard.h>

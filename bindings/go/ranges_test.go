@@ -1,6 +1,7 @@
 package raftyard_test
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -12,12 +13,7 @@ type sortingStore struct{ *mapStore }
 
 func (s sortingStore) ScanPairs(keys raftyard.Range, direction raftyard.Direction, visit func(_, _ []byte) bool) error {
 	data := s.within(keys)
-	var sorted []string
-	for key := range data {
-		sorted = append(sorted, key)
-	}
-
-	slices.Sort(sorted)
+	sorted := slices.Sorted(maps.Keys(data))
 	if direction == raftyard.Backward {
 		slices.Reverse(sorted)
 	}

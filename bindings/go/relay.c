@@ -34,20 +34,20 @@ raftyard_code bridge_enter_go(bridge_call *call) {
     return relay(&relayed) ? relayed.code : raftyardGoCallback(call);
 }
 
-static void *probe(void *unused) {
+static void *probe(void *) {
     raftyardGoProbe();
 
     pthread_mutex_lock(&mutex);
     is_go_ready = true;
     pthread_cond_broadcast(&changed);
     pthread_mutex_unlock(&mutex);
-    return unused;
+    return nullptr;
 }
 
 void bridge_start_probe(void) {
     // Without the thread, all calls are relayed, which is only slower.
     pthread_t thread;
-    if (pthread_create(&thread, NULL, probe, NULL) == 0) pthread_detach(thread);
+    if (pthread_create(&thread, nullptr, probe, nullptr) == 0) pthread_detach(thread);
 }
 
 bridge_relayed *bridge_next_relayed(void) {

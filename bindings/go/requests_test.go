@@ -37,12 +37,13 @@ func TestWaitingCallsHoldNoThreads(t *testing.T) {
 	before, index, results := threads(), must(group.Status(ctx)).LastIndex, make(chan error, calls)
 	var started sync.WaitGroup
 	started.Add(calls)
-	for i := 0; i < calls; i++ {
-		go func(command string) {
+	for i := range calls {
+		command := fmt.Sprint(i)
+		go func() {
 			started.Done()
 			result, err := group.Propose(ctx, []byte(command))
 			results <- errors.Join(err, unless(string(result.Data) == command, result))
-		}(fmt.Sprint(i))
+		}()
 	}
 	started.Wait()
 	awaitLastIndex(t, group, index+1)
@@ -51,7 +52,7 @@ func TestWaitingCallsHoldNoThreads(t *testing.T) {
 		t.Errorf("%d waiting calls have added %d threads", calls, added)
 	}
 	release()
-	for i := 0; i < calls; i++ {
+	for range calls {
 		equal(t, <-results, nil)
 	}
 }
@@ -85,12 +86,12 @@ func TestAsynchronousProposalsKeepTheirOrderAndSurviveFailedCompletions(t *testi
 	var want strings.Builder
 	var reused []byte
 	results := make(chan error, count)
-	for i := 0; i < count; i++ {
+	for i := range count {
 		reused = fmt.Appendln(reused[:0], i)
 		want.Write(reused)
 		check(group.ProposeAsync(reused, func(_ raftyard.Result, err error) { results <- err }))
 	}
-	for i := 0; i < count; i++ {
+	for range count {
 		equal(t, <-results, nil)
 	}
 	equal(t, read(t, group), want.String())
@@ -113,17 +114,15 @@ func TestCloseCompletesEveryRequestAndRejectsLaterCalls(t *testing.T) {
 	unread := must(node.Events(ctx))
 	group := lead(t, node, 1)
 	var running sync.WaitGroup
-	for i := 0; i < 16; i++ {
-		running.Add(1)
-		go func() {
-			defer running.Done()
+	for range 16 {
+		running.Go(func() {
 			for !errors.Is(errorOf(group.Status(ctx)), raftyard.ErrStopped) {
 				running.Add(1)
 				if group.ProposeAsync(nil, func(raftyard.Result, error) { running.Done() }) != nil {
 					running.Done()
 				}
 			}
-		}()
+		})
 	}
 	awaitLastIndex(t, group, 100)
 	check(node.Close())

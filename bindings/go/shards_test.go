@@ -54,7 +54,7 @@ func TestAProposalCompletesAfterTheEarlierCallbacksOfItsGroup(t *testing.T) {
 	node := startThreeCores(t, true)
 	groups := []raftyard.Group{lead(t, node, 1), lead(t, node, 2), lead(t, node, 3)}
 
-	for round := 0; round < 30; round++ {
+	for round := range 30 {
 		group := groups[round%len(groups)]
 
 		var first uint64

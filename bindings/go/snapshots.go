@@ -85,7 +85,7 @@ func Spool(dir string, finish func(io.Reader, *Install) error) (Sink, error) {
 
 // Staging is a directory in which the files of snapshots arrive. Any goroutine can use it, and it needs no closing.
 type Staging struct {
-	// The finalizer is on a separate value, so that a copy of the struct stays valid.
+	// The cleanup is on a separate value, so that a copy of the struct stays valid.
 	handle **C.raftyard_staging
 }
 
@@ -95,7 +95,7 @@ func NewStaging(dir string) (*Staging, error) {
 	if err := check(func() C.raftyard_code { return C.raftyard_staging_new(cString(dir), handle) }, dir); err != nil {
 		return nil, err
 	}
-	runtime.SetFinalizer(handle, func(handle **C.raftyard_staging) { C.raftyard_staging_free(*handle) })
+	runtime.AddCleanup(handle, func(staging *C.raftyard_staging) { C.raftyard_staging_free(staging) }, *handle)
 	return &Staging{handle}, nil
 }
 

@@ -50,8 +50,7 @@ func (k StoreErrorKind) Error() string {
 
 // fail reports the error of a callback to the library.
 func fail(output *C.raftyard_output, err error) C.raftyard_code {
-	var kind StoreErrorKind
-	if errors.As(err, &kind) {
+	if kind, ok := errors.AsType[StoreErrorKind](err); ok {
 		return C.raftyard_output_fail_as(output, C.uint32_t(kind), cMessage(err))
 	}
 	return C.raftyard_output_fail(output, cMessage(err))

@@ -3,21 +3,15 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 
-staticcheck_version=2026.1
+staticcheck_version=0.8.2
 module=$PWD
 tools=$(realpath -m ../../target/bindings/go)
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 export PATH=$tools/bin:$PATH
-if [[ $(staticcheck -version 2>/dev/null) != "staticcheck $staticcheck_version "* ]]; then
-    # Compiling staticcheck is slow, so prefer the build from conda-forge.
-    if command -v micromamba >/dev/null; then
-        rm -rf "$tools"
-        micromamba create --quiet --yes --prefix "$tools" --channel conda-forge "staticcheck==$staticcheck_version"
-    else
-        GOBIN=$tools/bin go install "honnef.co/go/tools/cmd/staticcheck@$staticcheck_version"
-    fi
+if [[ $(staticcheck -version 2>/dev/null) != *"($staticcheck_version)" ]]; then
+    GOBIN=$tools/bin go install "honnef.co/go/tools/cmd/staticcheck@v$staticcheck_version"
 fi
 
 # All commands have the same flags, so that each package is compiled once. The tag makes Pebble use the system's zstd.
@@ -33,7 +27,7 @@ lint() {
     staticcheck ./...
 }
 
-cc -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c relay.c
+cc -std=gnu23 -fsyntax-only -Wall -Wextra -Werror -I "$include" bridge.c relay.c
 message=$(CGO_ENABLED=0 GOFLAGS='' go build . 2>&1) || true
 grep -q 'needs cgo' <<<"$message"
 

@@ -28,7 +28,7 @@ func TestAPowerFailureLeavesAPrefixThatHasAllSyncedWrites(t *testing.T) {
 		disk := vfs.NewStrictMem()
 
 		allowed := []string{""}
-		for failure := 0; failure < 4; failure++ {
+		for failure := range 4 {
 			var recovered string
 			previous := allowed
 			if recovered, allowed = runUntilPowerFails(disk, random); !slices.Contains(previous, recovered) {

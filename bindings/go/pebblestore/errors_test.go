@@ -199,8 +199,8 @@ func writeTables(dir string) {
 	levels := []pebble.LevelOptions{{BlockSize: 256, Compression: pebble.NoCompression}}
 	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) { options.Levels = levels })))
 
-	for table := 0; table < tableCount; table++ {
-		for i := 0; i < keysPerTable; i++ {
+	for table := range tableCount {
+		for i := range keysPerTable {
 			key := table*keysPerTable + i
 			if table == tableCount-1 {
 				key = i * table
@@ -229,7 +229,7 @@ func readScan(s *Store) (string, error) {
 
 func readEachKey(s *Store) (string, error) {
 	var all []byte
-	for key := 0; key < tableCount*keysPerTable; key++ {
+	for key := range tableCount * keysPerTable {
 		value, err := s.Read(raftyard.Request{Key: fmt.Appendf(nil, "%03d", key)})
 		if err != nil {
 			return "", err

@@ -74,7 +74,7 @@ func (f *fault) keys(db *database) span {
 
 		// Without options, this call reads no file.
 		levels, _ := db.SSTables()
-		for _, table := range flatten(levels) {
+		for _, table := range slices.Concat(levels...) {
 			if table.FileNum == db.tables.number(f.table) {
 				f.affected = tableSpan(table.TableInfo)
 			}

@@ -21,8 +21,7 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 	ctx, cancel := context.WithCancel(context.Background())
 	m := &maintainer{cancel: cancel, repairIsDue: make(chan struct{}, 1)}
 
-	m.tasks.Add(3)
-	go func() {
+	m.tasks.Go(func() {
 		m.repeat(ctx, nil, func() error {
 			db.tables.pacer.review(db)
 			return nil
@@ -30,13 +29,17 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 
 		// Closing the store waits for the running compactions.
 		db.tables.pacer.isEnabled.Store(false)
-	}()
-	go m.repeat(ctx, nil, func() error { return reclaimer.reclaim(ctx) })
-	go m.repeat(ctx, m.repairIsDue, func() (err error) {
-		for _, fault := range db.tables.faults.list() {
-			err = errors.Join(err, repair(db, fault))
-		}
-		return err
+	})
+	m.tasks.Go(func() {
+		m.repeat(ctx, nil, func() error { return reclaimer.reclaim(ctx) })
+	})
+	m.tasks.Go(func() {
+		m.repeat(ctx, m.repairIsDue, func() (err error) {
+			for _, fault := range db.tables.faults.list() {
+				err = errors.Join(err, repair(db, fault))
+			}
+			return err
+		})
 	})
 	return m
 }
@@ -54,8 +57,6 @@ func (m *maintainer) stop() {
 }
 
 func (m *maintainer) repeat(ctx context.Context, isDue <-chan struct{}, task func() error) {
-	defer m.tasks.Done()
-
 	ticker := time.NewTicker(maintenanceInterval)
 	defer ticker.Stop()
 

@@ -146,7 +146,7 @@ func captureLevels(db *database, keys span) (*cursor, []tablePart, error) {
 		before, _ := db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))
 		recent := db.newCursor(db, options, raftyard.Forward)
 		parts, err := listTableParts(db, keys)
-		if err == nil && (len(parts) == len(flatten(before)) || attempt == captureAttemptsMax) {
+		if err == nil && (len(parts) == len(slices.Concat(before...)) || attempt == captureAttemptsMax) {
 			return recent, parts, nil
 		}
 

@@ -31,7 +31,7 @@ func applyReleased(command raftyard.Request, tx *Transaction) ([]byte, error) {
 	case '/':
 		check(tx.DeleteRange(raftyard.PrefixRange(key)))
 	case '*':
-		for row := 0; row < 150; row++ {
+		for row := range 150 {
 			name := fmt.Sprintf("%s%03d", key, row)
 			check(tx.Put([]byte(name), []byte(name+strings.Repeat(string(argument), 2000))))
 		}

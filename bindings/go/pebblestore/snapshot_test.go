@@ -22,7 +22,7 @@ func TestALargeSnapshotFillsTheCacheFromOneThread(t *testing.T) {
 	must(io.CopyN(io.Discard, reader, smallSnapshotBytesMax+1))
 	disk.takeCount()
 
-	for caller := 0; caller < 3; caller++ {
+	for range 3 {
 		done := make(chan int64)
 		go func() {
 			// The thread exits with this goroutine, so each caller has another thread.

@@ -114,7 +114,7 @@ func TestOnlyALargeRangeCostsARangeDeletion(t *testing.T) {
 
 func TestTrimmingAQueueCostsFewRangeDeletions(t *testing.T) {
 	write(newStore(t, vfs.NewMem()), nil, func(b *batch) {
-		for number := 0; number < 150; number++ {
+		for number := range 150 {
 			check(b.transaction.Put(numbered(number), noise))
 			check(b.transaction.DeleteRange(between(0, number)))
 		}
@@ -154,7 +154,7 @@ func TestALargeSnapshotReplacesAWiderRangeAndLeavesNoFiles(t *testing.T) {
 
 func TestManySmallSnapshotsCreateNoTables(t *testing.T) {
 	s := newStore(t, vfs.NewMem())
-	for number := 0; number < 100; number++ {
+	for number := range 100 {
 		keys := between(number, number+1)
 		check(install(s, keys, encodePairs(number, number+1), &raftyard.Install{Replaced: keys}))
 	}

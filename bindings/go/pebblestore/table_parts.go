@@ -38,7 +38,7 @@ func listTableParts(db *database, keys span) (parts []tablePart, err error) {
 		return nil, classify(err)
 	}
 
-	for _, table := range flatten(levels) {
+	for _, table := range slices.Concat(levels...) {
 		properties := table.Properties
 		diskBytes, err := strconv.ParseFloat(properties.UserProperties["approximate-span-bytes"], 64)
 		if err != nil {
@@ -55,13 +55,6 @@ func listTableParts(db *database, keys span) (parts []tablePart, err error) {
 		})
 	}
 	return parts, nil
-}
-
-func flatten(levels [][]pebble.SSTableInfo) (tables []pebble.SSTableInfo) {
-	for _, level := range levels {
-		tables = append(tables, level...)
-	}
-	return tables
 }
 
 func (p tablePart) isDeletedBy(deleted deletedRange) bool {

@@ -17,7 +17,7 @@ import (
 
 type script = func(tx *Transaction) error
 
-var middle = raftyard.Request{Partition: raftyard.Partition{Range: between(100, 200)}}
+var middle = raftyard.Request{Range: between(100, 200)}
 
 func run(b *batch, command raftyard.Request, function script) error {
 	b.store.options.Apply = func(_ raftyard.Request, tx *Transaction) ([]byte, error) { return nil, function(tx) }

@@ -37,7 +37,7 @@ func setUpTiglabs(groups int, dir string) (load.Client, error) {
 		return nil
 	})
 	return load.Client{Write: func(group int, value []byte) error {
-		for i := 0; i < nodeCount; i++ {
+		for i := range nodeCount {
 			if server := servers[(group+i)%nodeCount]; server.IsLeader(uint64(group + 1)) {
 				_, err := server.Submit(uint64(group+1), value).Response()
 				return err

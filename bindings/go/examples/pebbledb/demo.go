@@ -125,17 +125,17 @@ func (d *demo) start(config raftyard.Config) error {
 
 func fill(ctx context.Context, nodes []*node, pairs []string) (err error) {
 	results := make(chan error)
-	for writer := 0; writer < demoWriters; writer++ {
-		go func(first int) {
+	for writer := range demoWriters {
+		go func() {
 			var err error
-			for i := first; i < len(pairs) && err == nil; i += demoWriters {
+			for i := writer; i < len(pairs) && err == nil; i += demoWriters {
 				key, value, _ := strings.Cut(pairs[i], "=")
 				err = retry(ctx, func() error { return nodes[i%len(nodes)].write(ctx, commandPut, key, value) })
 			}
 			results <- err
-		}(writer)
+		}()
 	}
-	for writer := 0; writer < demoWriters; writer++ {
+	for range demoWriters {
 		if result := <-results; err == nil {
 			err = result
 		}

@@ -4,7 +4,8 @@ package load
 import (
 	"bytes"
 	"fmt"
-	"math/rand"
+	"maps"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"strconv"
@@ -40,11 +41,7 @@ type Setup func(groups int, dir string) (Client, error)
 func Main(paths map[string]Setup) {
 	setup, groups, duration := parse(paths, os.Args[1:])
 	if setup == nil || groups <= 0 || duration <= 0 {
-		var names []string
-		for name := range paths {
-			names = append(names, name)
-		}
-		slices.Sort(names)
+		names := slices.Sorted(maps.Keys(paths))
 		fmt.Fprintf(os.Stderr, "usage: %s %s GROUPS SECONDS DIRECTORY\n", os.Args[0], strings.Join(names, "|"))
 		os.Exit(2)
 	}
@@ -70,14 +67,14 @@ func Retry(step func() error) error {
 // ForEach runs a step of the setup for many groups at once, and returns the first error.
 func ForEach(groups int, step func(group int) error) error {
 	results := make(chan error, groups)
-	for first := 0; first < writers; first++ {
-		go func(group int) {
-			for ; group < groups; group += writers {
+	for first := range writers {
+		go func() {
+			for group := first; group < groups; group += writers {
 				results <- step(group)
 			}
-		}(first)
+		}()
 	}
-	for i := 0; i < groups; i++ {
+	for range groups {
 		if err := <-results; err != nil {
 			return err
 		}
@@ -128,10 +125,10 @@ func measure(client Client, groups int, duration time.Duration) error {
 
 func (c Client) startWriters(groups int, value []byte, count func(error)) {
 	if c.Async == nil {
-		for i := 0; i < writers; i++ {
+		for range writers {
 			go func() {
 				for {
-					count(c.Write(rand.Intn(groups), value))
+					count(c.Write(rand.IntN(groups), value))
 				}
 			}()
 		}
@@ -140,10 +137,10 @@ func (c Client) startWriters(groups int, value []byte, count func(error)) {
 	var start func(group int, value []byte)
 	start = c.Async(func(err error) {
 		count(err)
-		start(rand.Intn(groups), value)
+		start(rand.IntN(groups), value)
 	})
-	for i := 0; i < writers; i++ {
-		start(rand.Intn(groups), value)
+	for range writers {
+		start(rand.IntN(groups), value)
 	}
 }
 

@@ -45,7 +45,7 @@ func reserveBlock(amongOutgoing bool) bool {
 	if text, err := os.ReadFile("/proc/sys/net/ipv4/ip_local_port_range"); err == nil {
 		_, _ = fmt.Sscan(string(text), &low, &high)
 	}
-	for step := 0; step < blockCount; step++ {
+	for step := range blockCount {
 		first := lowestPort + (os.Getpid()+step)%blockCount*blockPorts
 		if (first <= high && first+blockPorts > low) != amongOutgoing {
 			continue

@@ -1,6 +1,6 @@
 module github.com/tiglabs/raft
 
-go 1.21
+go 1.27
 
 require raftyard v0.0.0
 

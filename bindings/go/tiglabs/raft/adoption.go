@@ -7,7 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math/rand"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -342,7 +342,7 @@ func (a *adoption) catchUp(plan *agreement.Plan) error {
 // extendDeadline waits longer with each ballot, so that competing replicas on slow disks eventually let one finish.
 func (a *adoption) extendDeadline() {
 	wait := max(a.host.config.electionTimeout(), time.Second) << min(a.vote.Promised.Round, ballotDoublingsMax)
-	a.deadline = time.Now().Add(wait + time.Duration(rand.Int63n(int64(wait))))
+	a.deadline = time.Now().Add(wait + rand.N(wait))
 }
 
 func missingMajority(voters []uint64, peers map[uint64]adoptionReport) error {

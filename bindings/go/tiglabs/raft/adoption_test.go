@@ -246,7 +246,6 @@ func TestLaggingReplicaPrefersAPeerThatIsCatchingUpToASnapshot(t *testing.T) {
 
 func TestVoteKeepsItsEntriesIfTheReplicaCrashesBeforeItsNextVote(t *testing.T) {
 	for name, survivors := range map[string][]uint64{"with the proposer": {1, 3, 4}, "without the proposer": {3, 4, 5}} {
-		survivors := survivors
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 5, 5, adopting, smallSegments)
 			c.nodes[0].hadLog(0, 1, oldCommands(1, "a", "first plan"))

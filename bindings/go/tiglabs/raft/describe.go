@@ -74,12 +74,10 @@ func (r *replica) downReplicas() (down []DownReplica) {
 			continue
 		}
 
-		probes.Add(1)
-		go func(node uint64, member *ReplicaStatus) {
-			defer probes.Done()
+		probes.Go(func() {
 			reply, err := call(r.host, node, callProbe, r.config.ID, 0)
 			member.Active = err == nil && reply != replyNo
-		}(node, member)
+		})
 	}
 	probes.Wait()
 

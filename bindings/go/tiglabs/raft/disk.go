@@ -211,7 +211,7 @@ func (d *disk) poll() {
 
 // isDiskFault distinguishes a failed or full disk from a mistake in the settings.
 func isDiskFault(err error) bool {
-	var corrupt *json.SyntaxError
-	return errors.As(err, &corrupt) || isAny(err, raftyard.ErrStorage, raftyard.ErrDiskFull, raftyard.ErrWALFailed,
+	_, isCorrupt := errors.AsType[*json.SyntaxError](err)
+	return isCorrupt || isAny(err, raftyard.ErrStorage, raftyard.ErrDiskFull, raftyard.ErrWALFailed,
 		syscall.EIO, syscall.EROFS, syscall.ENOSPC, syscall.EDQUOT, syscall.EUCLEAN)
 }

@@ -143,7 +143,6 @@ func TestReplicaWithoutItsLogDoesNotVote(t *testing.T) {
 		"unknown disk": {replaceDisk, false},
 		"unknown host": {(*testNode).reinstall, false},
 	} {
-		test := test
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 3, 3, smallSegments)
 			keeper := c.nodes[0]

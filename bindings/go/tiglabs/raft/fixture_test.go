@@ -324,7 +324,7 @@ func (n *testNode) start() {
 func (n *testNode) raftConfig(stored journalState) *RaftConfig {
 	log, err := wal.NewStorage(n.dir, nil)
 	n.c.must(err)
-	j := &journal{journalState: journalState{commands: slices.Clone(stored.commands), index: stored.index}}
+	j := &journal{commands: slices.Clone(stored.commands), index: stored.index}
 	n.journal = j
 	n.c.prepare(n, j)
 	return &RaftConfig{ID: testID, Applied: stored.index, Peers: n.c.peers, Storage: log, StateMachine: j, Monitor: j}

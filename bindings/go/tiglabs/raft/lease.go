@@ -61,13 +61,11 @@ func (l *lease) keepRenewing(current *reign, r *replica, interrupt <-chan struct
 			retryPause = min(2*retryPause, leaseRetryMax)
 		}
 
-		timer := time.NewTimer(max(remaining/4, retryPause))
 		select {
-		case <-timer.C:
+		case <-time.After(max(remaining/4, retryPause)):
 		case <-interrupt:
 		case <-current.ctx.Done():
 		}
-		timer.Stop()
 	}
 }
 

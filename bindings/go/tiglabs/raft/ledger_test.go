@@ -26,11 +26,9 @@ func TestStalledWriteOfTheLedgerDoesNotDelayAnotherRaft(t *testing.T) {
 	defer open()
 
 	entered := make(chan struct{})
-	stalled.Add(1)
-	go func() {
-		defer stalled.Done()
+	stalled.Go(func() {
 		l.update(1, func(*ledgerEntry) { close(entered); <-gate })
-	}()
+	})
 	<-entered
 
 	go l.recordReplica(2, 10, 1)
@@ -42,12 +40,8 @@ func TestConcurrentChangesOfTheLedgerAreAllStored(t *testing.T) {
 	l := c.openLedger(t.TempDir())
 
 	var changes sync.WaitGroup
-	for i := uint64(0); i < 16; i++ {
-		changes.Add(1)
-		go func(raft uint64) {
-			defer changes.Done()
-			l.update(raft, func(entry *ledgerEntry) { entry.Highest++ })
-		}(i % 2)
+	for i := range uint64(16) {
+		changes.Go(func() { l.update(i%2, func(entry *ledgerEntry) { entry.Highest++ }) })
 	}
 	changes.Wait()
 

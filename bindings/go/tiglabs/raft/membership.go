@@ -318,7 +318,7 @@ func (m *membership) invite(status raftyard.GroupStatus) {
 	}
 
 	for _, peer := range status.Peers {
-		if peer := peer; isSilent(peer) && hasNode(status.Membership, peer.Node) {
+		if isSilent(peer) && hasNode(status.Membership, peer.Node) {
 			m.invites.add(func() {
 				waiting, err := call(m.replica.host, peer.Node, callInvite, status.Group, peer.Replica)
 				if err != nil {
@@ -343,7 +343,7 @@ func (m *membership) invite(status raftyard.GroupStatus) {
 
 	// The election may need the vote of the newest member.
 	for _, member := range status.Membership.Members {
-		if member := member; member.Replica == status.Membership.HighestReplica && member.Replica != status.Replica {
+		if member.Replica == status.Membership.HighestReplica && member.Replica != status.Replica {
 			m.invites.add(func() { call(m.replica.host, member.Node, callInvite, status.Group, member.Replica) })
 		}
 	}

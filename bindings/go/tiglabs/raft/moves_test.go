@@ -33,7 +33,6 @@ func (c *cluster) replicate(command string) {
 
 func TestNewcomerHelpsToElectALeaderBeforeItHasCaughtUp(t *testing.T) {
 	for name, peers := range map[string][]proto.Peer{"listed": {{ID: 1}, {ID: 2}, {ID: 3}}, "unlisted": {{ID: 1}, {ID: 2}}} {
-		peers := peers
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 3, 2).createAll()
 			c.change(proto.ConfAddNode, proto.Peer{ID: 3})

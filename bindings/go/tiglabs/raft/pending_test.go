@@ -6,11 +6,11 @@ import (
 )
 
 func TestEachPendingFutureLeavesItsListOnceInAnyOrder(t *testing.T) {
-	for seed := int64(0); seed < 200; seed++ {
+	for seed := range int64(200) {
 		random, pending := rand.New(rand.NewSource(seed)), map[uint64]*Future{}
 		var list pendingList
 		var all []*Future
-		for step := 0; step < 100; step++ {
+		for range 100 {
 			if len(all) == 0 || random.Intn(4) == 0 {
 				future := newFuture()
 				all, pending[list.push(future)] = append(all, future), future

@@ -116,7 +116,7 @@ func TestUnrelatedRaftWithTheSameIDKeepsItsLog(t *testing.T) {
 		return errorOf(other.ChangeMember(testID, proto.ConfAddNode, proto.Peer{ID: 2}, nil)) == nil
 	})
 	c.until(func() bool { _, err := call(other.host.(*host), 2, callPing, 0, 0); return err == nil })
-	for i := 0; i < 5; i++ {
+	for range 5 {
 		other.journal.update(func() { other.journal.reports = nil })
 		c.until(func() bool { return len(other.journal.state().reports) > 0 || len(n.GetPeers(testID)) == 2 })
 	}

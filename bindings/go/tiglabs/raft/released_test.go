@@ -126,7 +126,7 @@ func (n *testNode) openReleased(raft releasedRaft) *journal {
 	}
 	n.c.equal(len(saved.Items) < raft.commands, true)
 
-	j := &journal{journalState: journalState{commands: saved.Items, index: saved.Index}}
+	j := &journal{commands: saved.Items, index: saved.Index}
 	config := &RaftConfig{ID: raft.id, Applied: saved.Index, StateMachine: j}
 	for _, member := range raft.members {
 		config.Peers = append(config.Peers, proto.Peer{ID: member, PeerID: 100 + member})

@@ -35,7 +35,6 @@ func TestFutureCarriesTheResultOfApply(t *testing.T) {
 
 func TestPanicStopsOnlyItsRaft(t *testing.T) {
 	for name, crash := range map[string]func(){"broken": func() { panic("broken") }, "panicked": runtime.Goexit} {
-		name, crash := name, crash
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 1, 1, calm, func(config *Config) { config.SurviveGoexit = name != "broken" })
 			n := c.nodes[0]
@@ -176,7 +175,7 @@ func TestInvalidInputIsRejected(t *testing.T) {
 
 func TestEnvironmentCompletesTheConfig(t *testing.T) {
 	c := &cluster{T: t}
-	config := Config{NodeID: 3, TransportConfig: TransportConfig{Resolver: c}}
+	config := Config{NodeID: 3, Resolver: c}
 	t.Setenv("RAFTYARD_DATA_DIR", "")
 	c.fails(config.complete(), "set Config.DataDir")
 	t.Setenv("RAFTYARD_DATA_DIR", "data")
@@ -229,7 +228,6 @@ func TestStopWaitsForCallsOutsideTheApplyThreads(t *testing.T) {
 			n.start()
 		},
 	} {
-		prepare := prepare
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 1, 1, calm, func(config *Config) { config.AdoptLogs = true })
 			n := c.nodes[0]
@@ -282,7 +280,6 @@ func TestStopDoesNotWaitForARequestThatNeedsAStoppedPeer(t *testing.T) {
 		"read":     func(r *replica) { r.readIndex() },
 		"transfer": func(r *replica) { r.group.TransferLeadership(r.ctx, 2) },
 	} {
-		request := request
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 2, 1, calm, smallSegments).createAll()
 			n := c.nodes[0]

@@ -139,8 +139,8 @@ func (s *rpcPeers) link(server uint64) *link {
 func (l *link) hasFailed() bool { return isClosed(l.ready) && l.err != nil }
 
 func isSilence(err error) bool {
-	var failure net.Error
-	return errors.As(err, &failure) && failure.Timeout() || errors.Is(err, syscall.EHOSTUNREACH)
+	failure, ok := errors.AsType[net.Error](err)
+	return ok && failure.Timeout() || errors.Is(err, syscall.EHOSTUNREACH)
 }
 
 func (s *rpcPeers) dial(server uint64) (*rpc.Client, error) {

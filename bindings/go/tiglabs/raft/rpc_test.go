@@ -17,7 +17,7 @@ func (emptyResolver) NodeAddress(uint64, SocketType) (string, error) {
 }
 
 func TestUnknownCallerIsRejectedAndKeepsItsConnection(t *testing.T) {
-	callee := &rpcPeers{config: &Config{NodeID: 2, TransportConfig: TransportConfig{Resolver: emptyResolver{}}}}
+	callee := &rpcPeers{config: &Config{NodeID: 2, Resolver: emptyResolver{}}}
 	server := rpc.NewServer()
 	if err := server.RegisterName("server", callee); err != nil {
 		t.Fatal(err)

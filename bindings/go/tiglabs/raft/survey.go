@@ -84,7 +84,7 @@ func (s *survey) ask(servers []uint64) map[uint64]raftReport {
 		if server != s.replica.host.config.NodeID && pending[server] == nil {
 			reply := make(chan raftReport, 1)
 			pending[server] = reply
-			go func(server uint64) { reply <- s.exchange(ctx, server, request) }(server)
+			go func() { reply <- s.exchange(ctx, server, request) }()
 		}
 	}
 

@@ -15,10 +15,8 @@ import (
 
 // pause waits for the duration, and returns false if ctx ends first.
 func pause(ctx context.Context, duration time.Duration) bool {
-	timer := time.NewTimer(duration)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(duration):
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
@@ -26,12 +24,9 @@ func pause(ctx context.Context, duration time.Duration) bool {
 
 // waitFor returns false if the timeout expires before done is closed.
 func waitFor(done <-chan struct{}, timeout time.Duration) bool {
-	timer := time.NewTimer(timeout)
-	defer timer.Stop()
-
 	select {
 	case <-done:
-	case <-timer.C:
+	case <-time.After(timeout):
 	}
 	return isClosed(done)
 }

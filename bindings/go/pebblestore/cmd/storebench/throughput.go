@@ -23,7 +23,7 @@ const (
 // Each run has a new database, so that no run pays for the compactions of another.
 func (b bench) throughput() {
 	var engine, node series
-	for round := 0; round < rounds; round++ {
+	for round := range rounds {
 		inTemporaryDir(b.dir, func(dir string) { engine.add(runEngine(dir, b.length)) })
 		inTemporaryDir(b.dir, func(dir string) { node.add(runNode(dir, b.length)) })
 		log.Printf("round %d of %d: engine %.0f, node %.0f", round+1, rounds, engine.rates[round], node.rates[round])
@@ -57,7 +57,7 @@ func runEngine(dir string, length time.Duration) (rate, cost float64) {
 	load := startWorkload()
 	for time.Since(load.start) < length {
 		batch := db.NewBatch()
-		for count := 0; count < inFlight; count++ {
+		for range inFlight {
 			key, value := load.next()
 			check(batch.Set(key, value, nil))
 		}
@@ -85,7 +85,7 @@ func runNode(dir string, length time.Duration) (rate, cost float64) {
 
 	load := startWorkload()
 	for time.Since(load.start) < length {
-		for count := 0; count < inFlight; count++ {
+		for range inFlight {
 			slots <- struct{}{}
 			key, value := load.next()
 			check(node.ProposeAsync(key, value, done))
@@ -93,7 +93,7 @@ func runNode(dir string, length time.Duration) (rate, cost float64) {
 	}
 
 	// Taking every slot waits for the remaining writes.
-	for count := 0; count < inFlight; count++ {
+	for range inFlight {
 		slots <- struct{}{}
 	}
 	return load.finish()

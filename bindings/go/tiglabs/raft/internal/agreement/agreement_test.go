@@ -21,7 +21,7 @@ func stoppedReplicas() []*View {
 }
 
 func TestReplicasChooseOneCompletePlanInEverySchedule(t *testing.T) {
-	for seed := int64(0); seed < 300; seed++ {
+	for seed := range int64(300) {
 		random := rand.New(rand.NewSource(seed))
 		replicas := stoppedReplicas()
 		sent := map[uint64][]Report{}
@@ -62,7 +62,7 @@ func TestReplicasChooseOneCompletePlanInEverySchedule(t *testing.T) {
 
 func TestPlanOfAnEarlierAdoptionIsIgnored(t *testing.T) {
 	view := stoppedReplicas()[1]
-	view.Reports[1] = Report{Vote: Vote{Plan: &Plan{Term: 2}, IsChosen: true}}
+	view.Reports[1] = Report{Plan: &Plan{Term: 2}, IsChosen: true}
 
 	if vote := view.Next(); vote != (Vote{}) {
 		t.Fatalf("the replica has voted %v", vote)

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"slices"
 
 	"raftyard/tiglabs/raft/proto"
 )
@@ -31,8 +32,8 @@ func (l *Log) Last() Position { return l.At(math.MaxUint64) }
 
 // At returns the position of the last entry up to index, or the base.
 func (l *Log) At(index uint64) Position {
-	for i := len(l.spans) - 1; i >= 0; i-- {
-		if s := l.spans[i]; s.first <= index {
+	for _, s := range slices.Backward(l.spans) {
+		if s.first <= index {
 			return Position{min(index, s.last), s.term}
 		}
 	}
