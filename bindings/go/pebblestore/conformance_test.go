@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cockroachdb/pebble/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"raftyard"
 )
@@ -16,23 +16,20 @@ func TestTheStoreFollowsTheStorageContract(t *testing.T) {
 	t.Parallel()
 	var disks sync.Map
 	diskOf := func(dir string) *vfs.MemFS {
-		disk, _ := disks.LoadOrStore(dir, vfs.NewStrictMem())
+		disk, _ := disks.LoadOrStore(dir, vfs.NewCrashableMem())
 		return disk.(*vfs.MemFS)
 	}
 
 	fixture := raftyard.Fixture{
 		OpenPartitionStore: func(dir string) (raftyard.PartitionStore, error) {
-			disk := diskOf(dir)
-			disk.ResetToSyncedState()
-			disk.SetIgnoreSyncs(false)
-
-			options := onDisk(disk)
+			options := onDisk(diskOf(dir))
 			options.Apply = applyNumber
 			options.UnitLength = func(key []byte) int { return bytes.IndexByte(key, '/') + 1 }
 			return Open(dir, options)
 		},
 		LosePower: func(dir string) error {
-			diskOf(dir).SetIgnoreSyncs(true)
+			// The open store keeps the old disk, so its later writes are lost.
+			disks.Store(dir, diskOf(dir).CrashClone(vfs.CrashCloneCfg{}))
 			return nil
 		},
 		ConcurrentBatches: true,

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/v2"
 
 	"raftyard"
 )
@@ -25,6 +25,8 @@ var (
 // errBeyondPartition is the error of the request. The text of ErrOutsidePartition must not change, because a command
 // may have stored it on another replica.
 var errBeyondPartition = fmt.Errorf("%w, or keep related keys in one unit with Options.UnitLength", ErrOutsidePartition)
+
+var errOldFormat = errors.New("its format is too old; call Upgrade of the package raftyard/pebblestore/migrate first")
 
 // classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
 //
@@ -90,7 +92,7 @@ func explainOpenError(dir string, err error) error {
 // classifyRecovery classifies an error of Pebble's recovery. Pebble has no kind for an invalid manifest or for a table
 // of the wrong size, so every error that does not come from the filesystem counts as corruption.
 func classifyRecovery(err error) error {
-	if errors.As(err, new(syscall.Errno)) || isCorrupt(err) {
+	if errors.As(err, new(syscall.Errno)) || isCorrupt(err) || errors.Is(err, errOldFormat) {
 		return err
 	}
 	return corruptf("%s", strings.Join(strings.Fields(err.Error()), " "))

@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cockroachdb/pebble"
-	"github.com/cockroachdb/pebble/vfs"
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"raftyard"
 )
@@ -144,7 +145,7 @@ func withCorruptPair(t *testing.T, number int, value []byte, indexBlockBytes int
 }
 
 func compactAll(s *Store) error {
-	return s.db.Compact(allKeys.start, allKeys.end, false)
+	return s.db.Compact(context.Background(), allKeys.start, allKeys.end, false)
 }
 
 func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {
@@ -178,6 +179,27 @@ func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {
 	}
 }
 
+func TestACorruptFooterDoesNotEndTheProcess(t *testing.T) {
+	dir := t.TempDir()
+	writeTables(dir)
+
+	path := lastMatch(dir, "*.sst")
+	table := must(os.ReadFile(path))
+	table[len(table)-1] ^= 1
+	check(os.WriteFile(path, table, 0o600))
+
+	for _, tune := range []func(*pebble.Options){
+		(*pebble.Options).EnsureDefaults,
+		func(options *pebble.Options) { options.EventListener = nil },
+		func(options *pebble.Options) { options.EventListener = &pebble.EventListener{} },
+	} {
+		s := must(Open(dir, onDisk(vfs.Default, tune, func(options *pebble.Options) { options.ReadOnly = true })))
+		_, err := readScan(s)
+		expectError(t, err, raftyard.ErrStoreCorrupt)
+		check(s.Close())
+	}
+}
+
 func TestATableThatDisappearsDoesNotEndTheProcess(t *testing.T) {
 	dir := t.TempDir()
 	writeTables(dir)
@@ -196,8 +218,10 @@ func lastMatch(dir, pattern string) string {
 
 // writeTables writes adjacent tables with several blocks each, and a last table that overwrites some of their keys.
 func writeTables(dir string) {
-	levels := []pebble.LevelOptions{{BlockSize: 256, Compression: pebble.NoCompression}}
-	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) { options.Levels = levels })))
+	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) {
+		options.Levels[0] = pebble.LevelOptions{BlockSize: 256}
+		options.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
+	})))
 
 	for table := range tableCount {
 		for i := range keysPerTable {

@@ -3,7 +3,7 @@ package pebblestore
 import (
 	"bytes"
 
-	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/v2"
 
 	"raftyard"
 )

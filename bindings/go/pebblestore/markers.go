@@ -10,8 +10,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cockroachdb/pebble"
-	"github.com/cockroachdb/pebble/vfs"
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -39,6 +39,12 @@ type markerFS struct {
 	dir, markerDir string
 	// markers maps the name of a file to its marker. Pebble never fsyncs or deletes one file from two goroutines.
 	markers sync.Map
+
+	// Pebble's recovery deletes the replayed logs before it creates the next log. After a crash in between, the database
+	// would seem to have lost its log. Those deletions therefore wait in replayedLogs until finishRecovery.
+	recoveryMutex sync.Mutex
+	isRecovered   bool
+	replayedLogs  []string
 }
 
 // openMarkerFS checks the database before Pebble changes any file.
@@ -112,8 +118,8 @@ func (f *markerFS) verify(m marker) error {
 	return err
 }
 
-func (f *markerFS) Create(path string) (vfs.File, error) {
-	file, err := f.FS.Create(path)
+func (f *markerFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := f.FS.Create(path, category)
 	if err != nil || !f.needsMarker(path) {
 		return file, err
 	}
@@ -121,10 +127,38 @@ func (f *markerFS) Create(path string) (vfs.File, error) {
 }
 
 func (f *markerFS) Remove(path string) error {
+	if isLog(path) && f.postponeRemoval(path) {
+		return nil
+	}
+
 	if err := f.unmark(path); err != nil {
 		return err
 	}
 	return f.FS.Remove(path)
+}
+
+func (f *markerFS) postponeRemoval(log string) bool {
+	f.recoveryMutex.Lock()
+	defer f.recoveryMutex.Unlock()
+
+	if !f.isRecovered {
+		f.replayedLogs = append(f.replayedLogs, log)
+	}
+	return !f.isRecovered
+}
+
+// finishRecovery deletes the replayed logs. Pebble must have opened, which makes the name of its new log durable.
+func (f *markerFS) finishRecovery() error {
+	f.recoveryMutex.Lock()
+	f.isRecovered = true
+	f.recoveryMutex.Unlock()
+
+	for _, log := range f.replayedLogs {
+		if err := f.Remove(log); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // needsMarker excludes the files of checkpoints, which are in other directories.
@@ -161,7 +195,7 @@ func (f *markerFS) createMarker(m marker) error {
 		}
 	}
 
-	file, err := f.FS.Create(f.path(m))
+	file, err := f.FS.Create(f.path(m), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}

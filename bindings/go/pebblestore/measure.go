@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/v2"
 
 	"raftyard"
 )
@@ -140,7 +140,7 @@ func newEstimate(db *database, keys span, deleted []deletedRange) (*estimate, er
 // flush has ended meanwhile, because the flushed pairs would count twice.
 func captureLevels(db *database, keys span) (*cursor, []tablePart, error) {
 	options := keys.options()
-	options.TableFilter = func(map[string]string) bool { return false }
+	options.PointKeyFilters = skipAllTables()
 
 	for attempt := 1; ; attempt++ {
 		before, _ := db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/cockroachdb/pebble"
 )
 
 const (
@@ -34,7 +32,7 @@ type deletedRange struct {
 	partition uint64
 	keys      span
 	// The tables up to this number are older than the deletion.
-	lastTable pebble.FileNum
+	lastTable uint64
 	// diskBytes is the size of the range in those tables.
 	diskBytes uint64
 }
@@ -85,7 +83,7 @@ func (r *reclaimer) beforeDeleting(partition uint64, keys span) deletedRange {
 	if err != nil || r.db.mayHaveQueuedTables(keys) {
 		size = max(size, garbageBytesMin)
 	}
-	return deletedRange{partition, keys, pebble.FileNum(r.db.tables.lastNumber.Load()), size}
+	return deletedRange{partition, keys, r.db.tables.lastNumber.Load(), size}
 }
 
 // add receives the deletions of a committed write.
@@ -194,5 +192,5 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return r.db.Compact(keys.start, keys.end, true)
+	return r.db.Compact(ctx, keys.start, keys.end, true)
 }

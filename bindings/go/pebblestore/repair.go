@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
+
 	"raftyard"
 )
 
@@ -38,7 +40,7 @@ func repair(db *database, f *fault) error {
 	_ = db.tables.faults.report(f.block, f.err)
 	db.queries.Unlock()
 
-	file, err := db.disk.OpenReadWrite(f.table)
+	file, err := db.disk.OpenReadWrite(f.table, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}

@@ -10,8 +10,8 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/cockroachdb/pebble"
-	"github.com/cockroachdb/pebble/vfs"
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"raftyard"
 )
@@ -29,7 +29,7 @@ type Options struct {
 	UnitLength func(key []byte) int
 	// Tune is optional, and changes the result of [DefaultPebbleOptions]. Settings that would break the storage
 	// contract are rejected. The store uses the FS for all its files. It replaces the Cleaner and the
-	// ReadaheadConfigFn. Without a Cache, it has a cache of 32 MiB.
+	// ReadaheadConfig. The default CacheSize is 32 MiB.
 	Tune func(options *pebble.Options)
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/v2"
 
 	"raftyard"
 	"raftyard/internal/loopback"
