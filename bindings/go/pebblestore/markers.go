@@ -12,6 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"raftyard/pebblestore/internal/format"
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -92,12 +94,14 @@ func (f *markerFS) findManifest() (string, error) {
 		return "", err
 	}
 
-	switch hasLog := slices.ContainsFunc(names, isLog); {
-	case !hasLog && slices.ContainsFunc(names, isTable):
-		return "", corruptf("the database has tables but no log")
+	if err := format.CheckLog(names); err != nil {
+		return "", err
+	}
+
+	switch {
 	case description.Exists:
 		return f.PathBase(description.ManifestFilename), nil
-	case hasLog:
+	case slices.ContainsFunc(names, isLog):
 		return "", corruptf("the file that names the current manifest is missing")
 	}
 	return "", nil

@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"fmt"
 	"math"
 	"os"
 	"path/filepath"
@@ -44,6 +45,23 @@ func TestAnOldFormatOpensAfterAnUpgrade(t *testing.T) {
 			check(compactAll(s))
 			check(s.Close())
 		}
+	}
+}
+
+func TestAnUpgradeReportsALostLogOrManifest(t *testing.T) {
+	for pattern, format := range map[string]oldpebble.FormatMajorVersion{
+		"*.log":             oldpebble.FormatMostCompatible,
+		"marker.manifest.*": oldpebble.FormatRangeKeys,
+	} {
+		dir := t.TempDir()
+		writeOldStore(dir, format)
+		for _, path := range must(filepath.Glob(filepath.Join(dir, pattern))) {
+			check(os.Remove(path))
+		}
+		files := fmt.Sprint(must(os.ReadDir(dir)))
+
+		expectError(t, migrate.Upgrade(dir), raftyard.ErrStoreCorrupt)
+		expect(t, fmt.Sprint(must(os.ReadDir(dir))), files)
 	}
 }
 

@@ -1,15 +1,20 @@
-// Package format recognises the databases that only Pebble 1 can open. It must not import Pebble 1.
+// Package format has the checks of a directory that the store and its migration share. It must not import Pebble 1.
 package format
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/atomicfs"
+
+	"raftyard"
 )
 
 // In later formats, Pebble 1 keeps this text in the file CURRENT.
@@ -37,4 +42,17 @@ func IsOld(disk vfs.FS, dir string) (bool, error) {
 
 	current, err := io.ReadAll(io.LimitReader(file, int64(len(unusedCurrent))))
 	return err == nil && string(current) != unusedCurrent, err
+}
+
+// CheckLog fails if the names of a database's files show that it has lost its log. Pebble would open such a database
+// without the batches of that log, and create a new log.
+func CheckLog(names []string) error {
+	has := func(suffix string) bool {
+		return slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, suffix) })
+	}
+
+	if has(".sst") && !has(".log") {
+		return fmt.Errorf("%w: the database has tables but no log", raftyard.ErrStoreCorrupt)
+	}
+	return nil
 }
