@@ -82,6 +82,10 @@ func (d *database) recover() error {
 		return err
 	}
 
+	if err := checkQueuedIngestions(d); err != nil {
+		return err
+	}
+
 	d.tables = &tableFS{FS: marked}
 	d.settings.FS = d.tables
 	d.settings.BlockPropertyCollectors = append(slices.Clip(d.settings.BlockPropertyCollectors), newTableTagger)
@@ -135,14 +139,32 @@ func (d *database) mayHaveQueuedTables(keys span) bool {
 }
 
 // flushIngestions makes the ingested tables of a span visible to Pebble's estimates.
-func (d *database) flushIngestions(keys span) error {
+func (d *database) flushIngestions(ctx context.Context, keys span) error {
 	ingested := d.ingested.Load()
 	if !d.mayHaveQueuedTables(keys) {
 		return nil
 	}
 
-	defer d.ingested.CompareAndSwap(ingested, new(span))
-	return classify(d.Flush())
+	if err := d.flush(ctx); err != nil {
+		return err
+	}
+	d.ingested.CompareAndSwap(ingested, new(span))
+	return nil
+}
+
+// flush can be cancelled, unlike Pebble's Flush, which waits while a failed flush is repeated.
+func (d *database) flush(ctx context.Context) error {
+	flushed, err := d.AsyncFlush()
+	if err != nil {
+		return classify(err)
+	}
+
+	select {
+	case <-flushed:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // diskBytes estimates the size of a span in the tables, including its deleted pairs. It avoids EstimateDiskUsage, which

@@ -138,9 +138,7 @@ func withCorruptPair(t *testing.T, number int, value []byte, indexBlockBytes int
 		check(s.db.Flush())
 	}
 
-	table := must(os.OpenFile(lastMatch(dir, "*.sst"), os.O_WRONLY, 0))
-	must(table.WriteAt([]byte("damage"), int64(number*valueBytes+valueBytes/2)))
-	check(table.Close())
+	damagePair(lastMatch(dir, "*.sst"), number)
 	return s
 }
 

@@ -2,6 +2,7 @@ package pebblestore
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"math"
 	"slices"
@@ -27,7 +28,7 @@ const (
 
 // measure adds the pairs in the memtables to an estimate for the tables.
 func measure(db *database, keys span, deleted []deletedRange) (size uint64, middle []byte, err error) {
-	if err := db.flushIngestions(keys); err != nil {
+	if err := db.flushIngestions(context.Background(), keys); err != nil {
 		return 0, nil, err
 	}
 	if keys, err = trim(db, keys); err != nil || keys.isEmpty() {

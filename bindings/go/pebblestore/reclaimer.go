@@ -1,11 +1,14 @@
 package pebblestore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2"
 )
 
 const (
@@ -17,6 +20,8 @@ const (
 	garbageEntriesMax = 4096
 	// After a flush, Pebble needs a moment to drop the completely deleted tables, which it does without reading them.
 	dropTablesPause = 100 * time.Millisecond
+	// A span is compacted in parts with about this many bytes of tables. Closing the store waits for the current part.
+	compactionPartBytes = 64 << 20
 	// Clears and snapshots do not name their partition.
 	unknownPartition = 0
 )
@@ -70,10 +75,11 @@ type reclaimer struct {
 	pending garbage
 	// postponed has the deletions that were not yet worth a compaction. Only reclaim uses it.
 	postponed garbage
+	partBytes uint64
 }
 
 func newReclaimer(db *database) *reclaimer {
-	return &reclaimer{db: db}
+	return &reclaimer{db: db, partBytes: compactionPartBytes}
 }
 
 // beforeDeleting describes a range for add.
@@ -113,7 +119,7 @@ func (r *reclaimer) pendingRanges() []deletedRange {
 
 // reclaim keeps the garbage for the next call if its compaction fails.
 func (r *reclaimer) reclaim(ctx context.Context) error {
-	return errors.Join(r.db.flushIngestions(allKeys), r.reclaimRanges(ctx), r.reclaimScattered(ctx))
+	return errors.Join(r.db.flushIngestions(ctx, allKeys), r.reclaimRanges(ctx), r.reclaimScattered(ctx))
 }
 
 func (r *reclaimer) reclaimRanges(ctx context.Context) (lastErr error) {
@@ -122,7 +128,7 @@ func (r *reclaimer) reclaimRanges(ctx context.Context) (lastErr error) {
 		return nil
 	}
 
-	if err := r.db.Flush(); err != nil {
+	if err := r.db.flush(ctx); err != nil {
 		return err
 	}
 	time.Sleep(dropTablesPause)
@@ -192,5 +198,54 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return r.db.Compact(ctx, keys.start, keys.end, true)
+
+	parts, err := r.divide(keys)
+	if err != nil {
+		return err
+	}
+
+	for _, part := range parts {
+		if err := r.compactPart(ctx, part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// divide cuts a span at the starts of tables.
+func (r *reclaimer) divide(keys span) (parts []span, err error) {
+	levels, err := r.db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))
+	if err != nil {
+		return nil, err
+	}
+
+	tables := slices.Concat(levels...)
+	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
+		return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey)
+	})
+
+	var size uint64
+	for _, table := range tables {
+		if cut := table.Smallest.UserKey; size >= r.partBytes && less(keys.start, cut) && less(cut, keys.end) {
+			parts = append(parts, span{keys.start, cut})
+			keys.start, size = cut, 0
+		}
+		size += table.Size
+	}
+	return append(parts, keys), nil
+}
+
+func (r *reclaimer) compactPart(ctx context.Context, keys span) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+
+	// Compact would wait for these flushes too, and a corrupt table can make them fail permanently.
+	if err := r.db.flushIngestions(ctx, allKeys); err != nil {
+		return err
+	}
+
+	// Pebble withdraws the waiting compactions after a cancellation, or after one of several parallel compactions has
+	// failed. Its scheduler may have picked such a compaction already, and then panics.
+	return r.db.Compact(context.WithoutCancel(ctx), keys.start, keys.end, false)
 }

@@ -97,6 +97,7 @@ func (s *Store) Close() error {
 }
 
 // DB returns the database, for metrics and manual compactions. A direct write would make the replicas diverge.
+// Pebble 2.1 can panic if Compact is cancelled, or if it fails with parallelize set.
 func (s *Store) DB() *pebble.DB {
 	return s.db.DB
 }
