@@ -4,19 +4,20 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/objstorage/objstorageprovider"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 // readahead makes compactions, and no other readers, open their tables again with vfs.SequentialReadsOption.
-func readahead() *objstorageprovider.ReadaheadConfig {
-	config := objstorageprovider.NewReadaheadConfig()
-	config.Set(objstorageprovider.FadviseSequential, objstorageprovider.SysReadahead)
-	return config
+func readahead() objstorageprovider.ReadaheadConfig {
+	return objstorageprovider.ReadaheadConfig{
+		Informed:    objstorageprovider.FadviseSequential,
+		Speculative: objstorageprovider.SysReadahead,
+	}
 }
 
-// A compactionInput fails its compaction if any read of its table has failed, or if the table was repaired meanwhile.
-// Pebble checks the result of Close, so no pair is lost even if an iterator drops the error of a read.
+// A compactionInput fails its compaction if any read of its table has failed. Pebble's compactions skip most blocks
+// that they cannot read, and would lose those pairs without an error. They do check the result of Close.
 type compactionInput struct {
 	*tableFile
 	openedEpoch uint64

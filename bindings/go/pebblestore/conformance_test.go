@@ -7,7 +7,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -16,20 +16,23 @@ func TestTheStoreFollowsTheStorageContract(t *testing.T) {
 	t.Parallel()
 	var disks sync.Map
 	diskOf := func(dir string) *vfs.MemFS {
-		disk, _ := disks.LoadOrStore(dir, vfs.NewCrashableMem())
+		disk, _ := disks.LoadOrStore(dir, vfs.NewStrictMem())
 		return disk.(*vfs.MemFS)
 	}
 
 	fixture := raftyard.Fixture{
 		OpenPartitionStore: func(dir string) (raftyard.PartitionStore, error) {
-			options := onDisk(diskOf(dir))
+			disk := diskOf(dir)
+			disk.ResetToSyncedState()
+			disk.SetIgnoreSyncs(false)
+
+			options := onDisk(disk)
 			options.Apply = applyNumber
 			options.UnitLength = func(key []byte) int { return bytes.IndexByte(key, '/') + 1 }
 			return Open(dir, options)
 		},
 		LosePower: func(dir string) error {
-			// The open store keeps the old disk, so its later writes are lost.
-			disks.Store(dir, diskOf(dir).CrashClone(vfs.CrashCloneCfg{}))
+			diskOf(dir).SetIgnoreSyncs(true)
 			return nil
 		},
 		ConcurrentBatches: true,

@@ -3,7 +3,7 @@ package pebblestore
 import (
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )
@@ -12,8 +12,8 @@ type visitor = func(key, value []byte) bool
 
 func visitAll(_, _ []byte) bool { return true }
 
-// A cursor is an iterator that returns no pair after a failed read or a repair of its keys. It would otherwise
-// continue without the pairs of a repaired block, and return overwritten or deleted pairs.
+// A cursor is an iterator that returns no pair after a failed read. Pebble's iterator can continue without the rest of
+// a table that has range deletions, and then returns overwritten or deleted pairs.
 type cursor struct {
 	// The current pair is valid until the next call. The key has its prefix.
 	key, value []byte

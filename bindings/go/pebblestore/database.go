@@ -2,21 +2,17 @@ package pebblestore
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"io/fs"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
-	"raftyard/pebblestore/internal/format"
 )
 
 const privateMode = 0o700
@@ -43,13 +39,13 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 	if tune != nil {
 		tune(settings)
 	}
-
-	// Tune may have replaced the listener, and EnsureDefaults would then add one that ends the process.
-	d := &database{dir: dir, settings: settings}
-	settings.AddEventListener(pebble.EventListener{BackgroundError: d.handleBackgroundError, DataCorruption: keepRunning})
-	settings.EnsureDefaults()
-	if err := checkSettings(settings); err != nil {
+	if err := checkSettings(settings.EnsureDefaults()); err != nil {
 		return nil, err
+	}
+
+	if settings.Cache == nil {
+		settings.Cache = pebble.NewCache(cacheBytes)
+		defer settings.Cache.Unref()
 	}
 
 	err := createDirectory(settings.FS, dir)
@@ -62,7 +58,7 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 		return nil, err
 	}
 
-	d.disk, d.fullDisk = settings.FS, newFullDiskFS(settings.FS)
+	d := &database{dir: dir, settings: settings, disk: settings.FS, fullDisk: newFullDiskFS(settings.FS)}
 	d.ingested.Store(new(span))
 	if err := d.recover(); err != nil {
 		return nil, errors.Join(classifyRecovery(err), settings.Lock.Close())
@@ -71,34 +67,19 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 }
 
 func (d *database) recover() error {
-	if isOld, err := format.IsOld(d.disk, d.dir); err != nil {
-		return err
-	} else if isOld {
-		return errOldFormat
-	}
-
 	marked, err := openMarkerFS(d.fullDisk, d.dir)
 	if err != nil {
 		return err
 	}
 
-	if err := checkQueuedIngestions(d); err != nil {
-		return err
-	}
-
 	d.tables = &tableFS{FS: marked}
 	d.settings.FS = d.tables
-	d.settings.BlockPropertyCollectors = append(slices.Clip(d.settings.BlockPropertyCollectors), newTableTagger)
 	d.settings.Cleaner = deletingCleaner{}
-	d.settings.Local.ReadaheadConfig = readahead()
+	d.settings.Local.ReadaheadConfigFn = readahead
+	d.settings.AddEventListener(pebble.EventListener{BackgroundError: d.handleBackgroundError})
 
-	if d.DB, err = pebble.Open(d.dir, d.settings); err != nil {
-		return err
-	}
-	if err := marked.finishRecovery(); err != nil {
-		return errors.Join(err, d.Close())
-	}
-	return nil
+	d.DB, err = pebble.Open(d.dir, d.settings)
+	return err
 }
 
 // handleBackgroundError must not block, because Pebble holds its mutex.
@@ -122,7 +103,7 @@ func (d *database) ingest(paths []string, keys span) error {
 	if err := d.sync(); err != nil {
 		return err
 	}
-	if err := d.Ingest(context.Background(), paths); err != nil {
+	if err := d.Ingest(paths); err != nil {
 		return classify(err)
 	}
 
@@ -139,54 +120,24 @@ func (d *database) mayHaveQueuedTables(keys span) bool {
 }
 
 // flushIngestions makes the ingested tables of a span visible to Pebble's estimates.
-func (d *database) flushIngestions(ctx context.Context, keys span) error {
+func (d *database) flushIngestions(keys span) error {
 	ingested := d.ingested.Load()
 	if !d.mayHaveQueuedTables(keys) {
 		return nil
 	}
 
-	if err := d.flush(ctx); err != nil {
-		return err
-	}
-	d.ingested.CompareAndSwap(ingested, new(span))
-	return nil
+	defer d.ingested.CompareAndSwap(ingested, new(span))
+	return classify(d.Flush())
 }
 
-// flush can be cancelled, unlike Pebble's Flush, which waits while a failed flush is repeated.
-func (d *database) flush(ctx context.Context) error {
-	flushed, err := d.AsyncFlush()
-	if err != nil {
-		return classify(err)
-	}
-
-	select {
-	case <-flushed:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// diskBytes estimates the size of a span in the tables, including its deleted pairs. It avoids EstimateDiskUsage, which
-// ignores failed reads and has a data race with the scheduling of compactions.
-func (d *database) diskBytes(keys span) (size uint64, err error) {
+// diskBytes estimates the size of a span in the tables, including its deleted pairs.
+func (d *database) diskBytes(keys span) (uint64, error) {
 	if keys.isEmpty() {
 		return 0, nil
 	}
 
-	levels, err := d.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end), pebble.WithApproximateSpanBytes())
-	for _, level := range levels {
-		for _, table := range level {
-			size += table.ApproximateSpanBytes
-		}
-	}
+	size, err := d.EstimateDiskUsage(keys.start, keys.end)
 	return size, classify(err)
-}
-
-// scheduleCompactions makes Pebble look for work, as it does whenever its oldest snapshot closes. Pebble excludes the
-// keys of a failed compaction for a while, and has no timer that tries them again.
-func (d *database) scheduleCompactions() error {
-	return d.NewSnapshot().Close()
 }
 
 // newCursor captures the reader's current state. The cursor's close reports any error.
@@ -255,20 +206,13 @@ func makePrivate(disk vfs.FS, dir string) {
 	if err != nil {
 		return
 	}
-	if local, err := os.Stat(dir); err != nil || !isSameFile(stored, local) {
+	if local, err := os.Stat(dir); err != nil || !os.SameFile(stored, local) {
 		return
 	}
 
 	if err := os.Chmod(dir, privateMode); err != nil {
 		slog.Warn("other users may be able to read the store; make this user its owner", "error", err.Error())
 	}
-}
-
-// isSameFile replaces os.SameFile, which does not accept Pebble's wrapper of a FileInfo.
-func isSameFile(a, b fs.FileInfo) bool {
-	first, isFirstLocal := a.Sys().(*syscall.Stat_t)
-	second, isSecondLocal := b.Sys().(*syscall.Stat_t)
-	return isFirstLocal && isSecondLocal && first.Dev == second.Dev && first.Ino == second.Ino
 }
 
 func syncDirectory(disk vfs.FS, dir string) error {

@@ -2,19 +2,16 @@ package pebblestore
 
 import (
 	"context"
-	"errors"
 	"flag"
 	"fmt"
 	"math/rand"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 	"raftyard/internal/loopback"
@@ -28,28 +25,27 @@ var (
 func TestAPowerFailureLeavesAPrefixThatHasAllSyncedWrites(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		random := rand.New(rand.NewSource(seed))
-		disk := vfs.NewCrashableMem()
+		disk := vfs.NewStrictMem()
 
 		allowed := []string{""}
 		for failure := range 4 {
 			var recovered string
 			previous := allowed
-			if recovered, allowed, disk = runUntilPowerFails(disk, random); !slices.Contains(previous, recovered) {
+			if recovered, allowed = runUntilPowerFails(disk, random); !slices.Contains(previous, recovered) {
 				t.Fatalf("seed %d has recovered a wrong state after %d power failures", seed, failure)
 			}
 		}
 	}
 }
 
-// runUntilPowerFails returns the state after opening, the states that the next recovery may find, and the disk for that
-// recovery. The power fails before a random fsync, which may be part of the recovery.
-func runUntilPowerFails(memory *vfs.MemFS, random *rand.Rand) (recovered string, allowed []string, survivor *vfs.MemFS) {
+// runUntilPowerFails returns the state after opening, and the states that the next recovery may find. The power fails
+// before a random fsync, which may be part of the recovery.
+func runUntilPowerFails(memory *vfs.MemFS, random *rand.Rand) (recovered string, allowed []string) {
 	var syncsLeft atomic.Int64
 	syncsLeft.Store(random.Int63n(120))
-	failPower := sync.OnceFunc(func() { survivor = memory.CrashClone(vfs.CrashCloneCfg{}) })
 	disk := &faultyDisk{FS: memory, beforeSync: func() {
 		if syncsLeft.Add(-1) < 0 {
-			failPower()
+			memory.SetIgnoreSyncs(true)
 		}
 	}}
 
@@ -69,7 +65,9 @@ func runUntilPowerFails(memory *vfs.MemFS, random *rand.Rand) (recovered string,
 	}
 
 	check(s.Close())
-	return recovered, allowed, survivor
+	memory.ResetToSyncedState()
+	memory.SetIgnoreSyncs(false)
+	return recovered, allowed
 }
 
 func changeRandomly(s *Store, random *rand.Rand) {
@@ -91,42 +89,18 @@ func changeRandomly(s *Store, random *rand.Rand) {
 	}
 }
 
-func TestARecoveryKeepsTheOldLogUntilItHasANewLog(t *testing.T) {
-	disk := vfs.NewMem()
-	s := must(Open(storeDir, onDisk(disk)))
-	appendAll(s, nil, "a=1")
-	check(s.Close())
-
-	// A failed Open waits for the deletions that it has started.
-	if _, err := Open(storeDir, onDisk(withoutNewLogs{disk})); !errors.Is(err, syscall.EIO) {
-		t.Fatalf("got the error %v", err)
-	}
-
-	expect(t, contents(newStore(t, disk)), "a=1")
-	eventually(t, "only one log is left", func() bool {
-		names := must(disk.List(storeDir))
-		return len(slices.DeleteFunc(names, func(name string) bool { return !isLog(name) })) == 1
-	})
-}
-
-type withoutNewLogs struct{ vfs.FS }
-
-func (d withoutNewLogs) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	if isLog(path) {
-		return nil, syscall.EIO
-	}
-	return d.FS.Create(path, category)
-}
-
 func TestAnIngestedSnapshotNeverOutlivesAnEarlierBatch(t *testing.T) {
-	disk := vfs.NewCrashableMem()
+	disk := vfs.NewStrictMem()
 	s := newStore(t, disk)
 	appendAll(s, nil, "earlier=1")
 	keys := between(0, largePairs)
 	check(install(s, keys, encodePairs(0, largePairs), &raftyard.Install{Replaced: keys}))
 	want := contents(s)
 
-	expect(t, contents(newStore(t, losePower(s, disk))), want)
+	disk.SetIgnoreSyncs(true)
+	check(s.Close())
+	disk.ResetToSyncedState()
+	expect(t, contents(newStore(t, disk)), want)
 }
 
 func TestWritesResumeAfterTheDiskWasFull(t *testing.T) {
@@ -164,40 +138,6 @@ func TestWritesResumeAfterTheDiskWasFull(t *testing.T) {
 	expect(t, string(must(s.Read(raftyard.Request{Key: []byte("key")}))), ".logMANIFEST.sstsynced!")
 }
 
-func TestAnIdleStoreRepeatsAFailedCompaction(t *testing.T) {
-	t.Parallel()
-	disk := &faultyDisk{FS: vfs.NewMem()}
-	tables := ".sst"
-	var fillsDisk atomic.Bool
-	hasFailed := make(chan struct{})
-	reportFailure := sync.OnceFunc(func() { close(hasFailed) })
-
-	s := newStore(t, disk, func(options *pebble.Options) {
-		options.L0CompactionThreshold = 1
-		options.AddEventListener(pebble.EventListener{
-			CompactionBegin: func(pebble.CompactionInfo) {
-				if fillsDisk.Swap(false) {
-					disk.fullFor.Store(&tables)
-				}
-			},
-			BackgroundError: func(error) { reportFailure() },
-		})
-	})
-	isCompacted := func() bool { return s.db.Metrics().Levels[0].TablesCount == 0 }
-
-	fill(s, 0, 10, noise)
-	check(s.db.Flush())
-	eventually(t, "the first table is compacted", isCompacted)
-
-	fillsDisk.Store(true)
-	fill(s, 0, 10, noise)
-	check(s.db.Flush())
-	<-hasFailed
-
-	disk.fullFor.Store(nil)
-	eventually(t, "the compaction is repeated", isCompacted)
-}
-
 func TestAFullDiskFailsASnapshotAndDoesNotBlockClose(t *testing.T) {
 	disk := &faultyDisk{FS: vfs.NewMem()}
 	s := newStore(t, disk)
@@ -224,12 +164,12 @@ func (d *faultyDisk) isFull(path string) bool {
 	return text != nil && strings.Contains(path, *text)
 }
 
-func (d *faultyDisk) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (d *faultyDisk) Create(path string) (vfs.File, error) {
 	if d.isFull(path) {
 		return nil, syscall.ENOSPC
 	}
 
-	file, err := d.FS.Create(path, category)
+	file, err := d.FS.Create(path)
 	return faultyFile{file, d, path}, err
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )
@@ -25,8 +25,6 @@ var (
 // errBeyondPartition is the error of the request. The text of ErrOutsidePartition must not change, because a command
 // may have stored it on another replica.
 var errBeyondPartition = fmt.Errorf("%w, or keep related keys in one unit with Options.UnitLength", ErrOutsidePartition)
-
-var errOldFormat = errors.New("its format is too old; call Upgrade of the package raftyard/pebblestore/migrate first")
 
 // classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
 //
@@ -92,7 +90,7 @@ func explainOpenError(dir string, err error) error {
 // classifyRecovery classifies an error of Pebble's recovery. Pebble has no kind for an invalid manifest or for a table
 // of the wrong size, so every error that does not come from the filesystem counts as corruption.
 func classifyRecovery(err error) error {
-	if errors.As(err, new(syscall.Errno)) || isCorrupt(err) || errors.Is(err, errOldFormat) {
+	if errors.As(err, new(syscall.Errno)) || isCorrupt(err) {
 		return err
 	}
 	return corruptf("%s", strings.Join(strings.Fields(err.Error()), " "))

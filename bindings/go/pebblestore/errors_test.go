@@ -1,7 +1,6 @@
 package pebblestore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -10,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -138,12 +137,14 @@ func withCorruptPair(t *testing.T, number int, value []byte, indexBlockBytes int
 		check(s.db.Flush())
 	}
 
-	damagePair(lastMatch(dir, "*.sst"), number)
+	table := must(os.OpenFile(lastMatch(dir, "*.sst"), os.O_WRONLY, 0))
+	must(table.WriteAt([]byte("damage"), int64(number*valueBytes+valueBytes/2)))
+	check(table.Close())
 	return s
 }
 
 func compactAll(s *Store) error {
-	return s.db.Compact(context.Background(), allKeys.start, allKeys.end, false)
+	return s.db.Compact(allKeys.start, allKeys.end, false)
 }
 
 func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {
@@ -177,27 +178,6 @@ func TestAStoreThatHasLostSyncedBytesDoesNotOpen(t *testing.T) {
 	}
 }
 
-func TestACorruptFooterDoesNotEndTheProcess(t *testing.T) {
-	dir := t.TempDir()
-	writeTables(dir)
-
-	path := lastMatch(dir, "*.sst")
-	table := must(os.ReadFile(path))
-	table[len(table)-1] ^= 1
-	check(os.WriteFile(path, table, 0o600))
-
-	for _, tune := range []func(*pebble.Options){
-		(*pebble.Options).EnsureDefaults,
-		func(options *pebble.Options) { options.EventListener = nil },
-		func(options *pebble.Options) { options.EventListener = &pebble.EventListener{} },
-	} {
-		s := must(Open(dir, onDisk(vfs.Default, tune, func(options *pebble.Options) { options.ReadOnly = true })))
-		_, err := readScan(s)
-		expectError(t, err, raftyard.ErrStoreCorrupt)
-		check(s.Close())
-	}
-}
-
 func TestATableThatDisappearsDoesNotEndTheProcess(t *testing.T) {
 	dir := t.TempDir()
 	writeTables(dir)
@@ -216,10 +196,8 @@ func lastMatch(dir, pattern string) string {
 
 // writeTables writes adjacent tables with several blocks each, and a last table that overwrites some of their keys.
 func writeTables(dir string) {
-	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) {
-		options.Levels[0] = pebble.LevelOptions{BlockSize: 256}
-		options.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })
-	})))
+	levels := []pebble.LevelOptions{{BlockSize: 256, Compression: pebble.NoCompression}}
+	s := must(Open(dir, onDisk(vfs.Default, withoutCompactions, func(options *pebble.Options) { options.Levels = levels })))
 
 	for table := range tableCount {
 		for i := range keysPerTable {

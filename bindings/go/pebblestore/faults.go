@@ -2,13 +2,11 @@ package pebblestore
 
 import (
 	"bytes"
-	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/cockroachdb/pebble/v2/sstable"
-	tableblock "github.com/cockroachdb/pebble/v2/sstable/block"
+	"github.com/cockroachdb/pebble/sstable"
 )
 
 // A block is a part of a table. Its length includes the trailer.
@@ -77,7 +75,7 @@ func (f *fault) keys(db *database) span {
 		// Without options, this call reads no file.
 		levels, _ := db.SSTables()
 		for _, table := range slices.Concat(levels...) {
-			if uint64(table.BackingSSTNum) == db.tables.number(f.table) {
+			if table.FileNum == db.tables.number(f.table) {
 				f.affected = tableSpan(table.TableInfo)
 			}
 		}
@@ -103,7 +101,7 @@ func (f *fault) findGap(db *database) (gap span, found bool) {
 		return span{}, false
 	}
 
-	pairs, err := table.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
+	pairs, err := table.NewIter(nil, nil)
 	if err != nil {
 		return span{}, false
 	}
@@ -111,16 +109,16 @@ func (f *fault) findGap(db *database) (gap span, found bool) {
 
 	// The gap includes the next readable key, because the block can have newer versions of that key.
 	gap = span{bytes.Clone(allKeys.start), bytes.Clone(allKeys.end)}
-	for pair := pairs.First(); pair != nil; pair = pairs.Next() {
-		gap.start = append(append(gap.start[:0], pair.K.UserKey...), 0)
+	for key, _ := pairs.First(); key != nil; key, _ = pairs.Next() {
+		gap.start = append(append(gap.start[:0], key.UserKey...), 0)
 	}
-	for pair := pairs.Last(); pair != nil; pair = pairs.Prev() {
-		gap.end = append(append(gap.end[:0], pair.K.UserKey...), 0)
+	for key, _ := pairs.Last(); key != nil; key, _ = pairs.Prev() {
+		gap.end = append(append(gap.end[:0], key.UserKey...), 0)
 	}
 	return gap, pairs.Error() != nil && !gap.isEmpty()
 }
 
-func (f *fault) hasHandle(handle tableblock.HandleWithProperties) bool {
+func (f *fault) hasHandle(handle sstable.BlockHandleWithProperties) bool {
 	return int64(handle.Offset) == f.offset && int(handle.Length)+blockTrailerBytes == f.length
 }
 
@@ -136,10 +134,5 @@ func openTable(db *database, path string) (*sstable.Reader, error) {
 		_ = file.Close()
 		return nil, err
 	}
-
-	table, err := sstable.NewReader(context.Background(), readable, sstable.ReaderOptions{})
-	if err != nil {
-		_ = readable.Close()
-	}
-	return table, err
+	return sstable.NewReader(readable, sstable.ReaderOptions{})
 }

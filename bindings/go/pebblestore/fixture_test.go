@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -52,13 +52,6 @@ func newStore(t *testing.T, disk vfs.FS, tunes ...func(*pebble.Options)) *Store 
 	s := must(Open(storeDir, onDisk(disk, tunes...)))
 	t.Cleanup(func() { check(s.Close()) })
 	return s
-}
-
-// losePower closes a store, and returns a disk with only the data that was durable before.
-func losePower(s *Store, disk *vfs.MemFS) *vfs.MemFS {
-	survivor := disk.CrashClone(vfs.CrashCloneCfg{})
-	check(s.Close())
-	return survivor
 }
 
 func record(name string) raftyard.Record {

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 // The pause before a failed write or a failed background task is repeated.
@@ -25,14 +25,14 @@ func newFullDiskFS(disk vfs.FS) *fullDiskFS {
 	return &fullDiskFS{FS: disk, isFull: make(chan struct{})}
 }
 
-func (f *fullDiskFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (f *fullDiskFS) Create(path string) (vfs.File, error) {
 	if isTable(path) {
-		return f.FS.Create(path, category)
+		return f.FS.Create(path)
 	}
 
 	file := &waitingFile{disk: f}
 	err := f.retry(func() (err error) {
-		file.File, err = f.FS.Create(path, category)
+		file.File, err = f.FS.Create(path)
 		return err
 	})
 	if err != nil {

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
-	"github.com/cockroachdb/pebble/v2/sstable"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/objstorage/objstorageprovider"
+	"github.com/cockroachdb/pebble/sstable"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -56,7 +56,7 @@ func newIngestion(db *database, staging *staging, start []byte) *ingestion {
 }
 
 func (i *ingestion) add(key, value []byte) error {
-	if i.table != nil && i.table.Raw().EstimatedSize() >= i.staging.tableBytes {
+	if i.table != nil && i.table.EstimatedSize() >= i.staging.tableBytes {
 		if err := i.finishPart(span{i.covered.end, bytes.Clone(key)}); err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (i *ingestion) ensureTable() error {
 	}
 
 	path := i.staging.newPath()
-	file, err := i.db.disk.Create(path, vfs.WriteCategoryUnspecified)
+	file, err := i.db.disk.Create(path)
 	if err != nil {
 		return err
 	}

@@ -3,7 +3,7 @@ package pebblestore
 import (
 	"bytes"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )

@@ -24,7 +24,7 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 	m.tasks.Go(func() {
 		m.repeat(ctx, nil, func() error {
 			db.tables.pacer.review(db)
-			return db.scheduleCompactions()
+			return nil
 		})
 
 		// Closing the store waits for the running compactions.

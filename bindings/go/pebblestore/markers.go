@@ -10,10 +10,8 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"raftyard/pebblestore/internal/format"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -41,12 +39,6 @@ type markerFS struct {
 	dir, markerDir string
 	// markers maps the name of a file to its marker. Pebble never fsyncs or deletes one file from two goroutines.
 	markers sync.Map
-
-	// Pebble's recovery deletes the replayed logs before it creates the next log. After a crash in between, the database
-	// would seem to have lost its log. Those deletions therefore wait in replayedLogs until finishRecovery.
-	recoveryMutex sync.Mutex
-	isRecovered   bool
-	replayedLogs  []string
 }
 
 // openMarkerFS checks the database before Pebble changes any file.
@@ -94,14 +86,12 @@ func (f *markerFS) findManifest() (string, error) {
 		return "", err
 	}
 
-	if err := format.CheckLog(names); err != nil {
-		return "", err
-	}
-
-	switch {
+	switch hasLog := slices.ContainsFunc(names, isLog); {
+	case !hasLog && slices.ContainsFunc(names, isTable):
+		return "", corruptf("the database has tables but no log")
 	case description.Exists:
 		return f.PathBase(description.ManifestFilename), nil
-	case slices.ContainsFunc(names, isLog):
+	case hasLog:
 		return "", corruptf("the file that names the current manifest is missing")
 	}
 	return "", nil
@@ -122,8 +112,8 @@ func (f *markerFS) verify(m marker) error {
 	return err
 }
 
-func (f *markerFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	file, err := f.FS.Create(path, category)
+func (f *markerFS) Create(path string) (vfs.File, error) {
+	file, err := f.FS.Create(path)
 	if err != nil || !f.needsMarker(path) {
 		return file, err
 	}
@@ -131,38 +121,10 @@ func (f *markerFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File
 }
 
 func (f *markerFS) Remove(path string) error {
-	if isLog(path) && f.postponeRemoval(path) {
-		return nil
-	}
-
 	if err := f.unmark(path); err != nil {
 		return err
 	}
 	return f.FS.Remove(path)
-}
-
-func (f *markerFS) postponeRemoval(log string) bool {
-	f.recoveryMutex.Lock()
-	defer f.recoveryMutex.Unlock()
-
-	if !f.isRecovered {
-		f.replayedLogs = append(f.replayedLogs, log)
-	}
-	return !f.isRecovered
-}
-
-// finishRecovery deletes the replayed logs. Pebble must have opened, which makes the name of its new log durable.
-func (f *markerFS) finishRecovery() error {
-	f.recoveryMutex.Lock()
-	f.isRecovered = true
-	f.recoveryMutex.Unlock()
-
-	for _, log := range f.replayedLogs {
-		if err := f.Remove(log); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // needsMarker excludes the files of checkpoints, which are in other directories.
@@ -199,7 +161,7 @@ func (f *markerFS) createMarker(m marker) error {
 		}
 	}
 
-	file, err := f.FS.Create(f.path(m), vfs.WriteCategoryUnspecified)
+	file, err := f.FS.Create(f.path(m))
 	if err != nil {
 		return err
 	}

@@ -2,13 +2,12 @@ package pebblestore
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"math"
 	"slices"
 	"sort"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )
@@ -28,7 +27,7 @@ const (
 
 // measure adds the pairs in the memtables to an estimate for the tables.
 func measure(db *database, keys span, deleted []deletedRange) (size uint64, middle []byte, err error) {
-	if err := db.flushIngestions(context.Background(), keys); err != nil {
+	if err := db.flushIngestions(keys); err != nil {
 		return 0, nil, err
 	}
 	if keys, err = trim(db, keys); err != nil || keys.isEmpty() {
@@ -141,7 +140,7 @@ func newEstimate(db *database, keys span, deleted []deletedRange) (*estimate, er
 // flush has ended meanwhile, because the flushed pairs would count twice.
 func captureLevels(db *database, keys span) (*cursor, []tablePart, error) {
 	options := keys.options()
-	options.PointKeyFilters = skipAllTables()
+	options.TableFilter = func(map[string]string) bool { return false }
 
 	for attempt := 1; ; attempt++ {
 		before, _ := db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))

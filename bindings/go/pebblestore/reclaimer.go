@@ -1,14 +1,13 @@
 package pebblestore
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 )
 
 const (
@@ -20,8 +19,6 @@ const (
 	garbageEntriesMax = 4096
 	// After a flush, Pebble needs a moment to drop the completely deleted tables, which it does without reading them.
 	dropTablesPause = 100 * time.Millisecond
-	// A span is compacted in parts with about this many bytes of tables. Closing the store waits for the current part.
-	compactionPartBytes = 64 << 20
 	// Clears and snapshots do not name their partition.
 	unknownPartition = 0
 )
@@ -37,7 +34,7 @@ type deletedRange struct {
 	partition uint64
 	keys      span
 	// The tables up to this number are older than the deletion.
-	lastTable uint64
+	lastTable pebble.FileNum
 	// diskBytes is the size of the range in those tables.
 	diskBytes uint64
 }
@@ -75,11 +72,10 @@ type reclaimer struct {
 	pending garbage
 	// postponed has the deletions that were not yet worth a compaction. Only reclaim uses it.
 	postponed garbage
-	partBytes uint64
 }
 
 func newReclaimer(db *database) *reclaimer {
-	return &reclaimer{db: db, partBytes: compactionPartBytes}
+	return &reclaimer{db: db}
 }
 
 // beforeDeleting describes a range for add.
@@ -89,7 +85,7 @@ func (r *reclaimer) beforeDeleting(partition uint64, keys span) deletedRange {
 	if err != nil || r.db.mayHaveQueuedTables(keys) {
 		size = max(size, garbageBytesMin)
 	}
-	return deletedRange{partition, keys, r.db.tables.lastNumber.Load(), size}
+	return deletedRange{partition, keys, pebble.FileNum(r.db.tables.lastNumber.Load()), size}
 }
 
 // add receives the deletions of a committed write.
@@ -119,7 +115,7 @@ func (r *reclaimer) pendingRanges() []deletedRange {
 
 // reclaim keeps the garbage for the next call if its compaction fails.
 func (r *reclaimer) reclaim(ctx context.Context) error {
-	return errors.Join(r.db.flushIngestions(ctx, allKeys), r.reclaimRanges(ctx), r.reclaimScattered(ctx))
+	return errors.Join(r.db.flushIngestions(allKeys), r.reclaimRanges(ctx), r.reclaimScattered(ctx))
 }
 
 func (r *reclaimer) reclaimRanges(ctx context.Context) (lastErr error) {
@@ -128,7 +124,7 @@ func (r *reclaimer) reclaimRanges(ctx context.Context) (lastErr error) {
 		return nil
 	}
 
-	if err := r.db.flush(ctx); err != nil {
+	if err := r.db.Flush(); err != nil {
 		return err
 	}
 	time.Sleep(dropTablesPause)
@@ -198,54 +194,5 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-
-	parts, err := r.divide(keys)
-	if err != nil {
-		return err
-	}
-
-	for _, part := range parts {
-		if err := r.compactPart(ctx, part); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// divide cuts a span at the starts of tables.
-func (r *reclaimer) divide(keys span) (parts []span, err error) {
-	levels, err := r.db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))
-	if err != nil {
-		return nil, err
-	}
-
-	tables := slices.Concat(levels...)
-	slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int {
-		return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey)
-	})
-
-	var size uint64
-	for _, table := range tables {
-		if cut := table.Smallest.UserKey; size >= r.partBytes && less(keys.start, cut) && less(cut, keys.end) {
-			parts = append(parts, span{keys.start, cut})
-			keys.start, size = cut, 0
-		}
-		size += table.Size
-	}
-	return append(parts, keys), nil
-}
-
-func (r *reclaimer) compactPart(ctx context.Context, keys span) error {
-	if err := ctx.Err(); err != nil {
-		return err
-	}
-
-	// Compact would wait for these flushes too, and a corrupt table can make them fail permanently.
-	if err := r.db.flushIngestions(ctx, allKeys); err != nil {
-		return err
-	}
-
-	// Pebble withdraws the waiting compactions after a cancellation, or after one of several parallel compactions has
-	// failed. Its scheduler may have picked such a compaction already, and then panics.
-	return r.db.Compact(context.WithoutCancel(ctx), keys.start, keys.end, false)
+	return r.db.Compact(keys.start, keys.end, true)
 }

@@ -4,8 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"raftyard"
 )
 
@@ -40,7 +38,7 @@ func repair(db *database, f *fault) error {
 	_ = db.tables.faults.report(f.block, f.err)
 	db.queries.Unlock()
 
-	file, err := db.disk.OpenReadWrite(f.table, vfs.WriteCategoryUnspecified)
+	file, err := db.disk.OpenReadWrite(f.table)
 	if err != nil {
 		return err
 	}

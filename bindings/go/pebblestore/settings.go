@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/bloom"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/bloom"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 const (
@@ -25,10 +25,9 @@ func DefaultPebbleOptions() *pebble.Options {
 	compactions := min(max(runtime.GOMAXPROCS(0)/2, 1), 4)
 
 	options := &pebble.Options{
-		FS:            vfs.Default,
-		Logger:        logger{pebble.DefaultLogger},
-		EventListener: &pebble.EventListener{DataCorruption: keepRunning},
-		CacheSize:     cacheBytes,
+		FS:     vfs.Default,
+		Logger: logger{pebble.DefaultLogger},
+		Levels: []pebble.LevelOptions{{FilterPolicy: bloom.FilterPolicy(10)}},
 
 		// With this format and a free slot among the memtables, an ingestion does not wait for a flush.
 		FormatMajorVersion:          pebble.FormatFlushableIngest,
@@ -39,15 +38,12 @@ func DefaultPebbleOptions() *pebble.Options {
 		// Deleting many tables at once can delay the fsyncs of the Raft log.
 		TargetByteDeletionRate: 128 << 20,
 
-		CompactionConcurrencyRange: func() (lower, upper int) { return 1, compactions },
+		MaxConcurrentCompactions: func() int { return compactions },
 		// A corrupt table blocks compactions, and its repair needs writes.
 		L0StopWritesThreshold: 64,
 		// Each range deletion in a memtable slows down all reads.
 		FlushDelayDeleteRange: time.Second,
 	}
-
-	// The other levels inherit the filter.
-	options.Levels[0].FilterPolicy = bloom.FilterPolicy(10)
 
 	// After scattered writes, a compaction across three levels can rewrite the whole store to drop one range.
 	options.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
@@ -56,8 +52,8 @@ func DefaultPebbleOptions() *pebble.Options {
 
 func checkSettings(options *pebble.Options) error {
 	switch {
-	case options.DisableWAL, options.WALDir != "", options.WALFailover != nil, options.NoSyncOnClose:
-		return errors.New("the store could lose synced writes; do not set DisableWAL, WALDir, WALFailover or NoSyncOnClose")
+	case options.DisableWAL, options.WALDir != "", options.NoSyncOnClose:
+		return errors.New("the store could lose synced writes; do not set DisableWAL, WALDir or NoSyncOnClose")
 	case options.Comparer != pebble.DefaultComparer, options.Merger != pebble.DefaultMerger:
 		return errors.New("partitions need plain keys in bytewise order; do not set Comparer or Merger")
 	case options.Lock != nil, options.Experimental.RemoteStorage != nil:
@@ -66,24 +62,15 @@ func checkSettings(options *pebble.Options) error {
 		return errors.New("a node must be able to create and to reopen its store; do not set the ErrorIf options")
 	case options.FormatMajorVersion < pebble.FormatFlushableIngest:
 		return errors.New("the format is too old; do not lower FormatMajorVersion")
-	case options.FormatMajorVersion > pebble.FormatVirtualSSTables:
-		return errors.New("the store cannot repair the tables of this format; do not raise FormatMajorVersion")
 	}
 	return options.Validate()
 }
-
-// keepRunning replaces Pebble's default, which ends the process. The read that found the corruption still fails.
-func keepRunning(pebble.DataCorruptionInfo) {}
 
 // logger hides Pebble's routine messages.
 type logger struct{ pebble.Logger }
 
 func (logger) Infof(format string, arguments ...any) {
 	slog.Debug(fmt.Sprintf(format, arguments...))
-}
-
-func (logger) Errorf(format string, arguments ...any) {
-	slog.Warn(fmt.Sprintf(format, arguments...))
 }
 
 // A warning is logged at most once per warningInterval.

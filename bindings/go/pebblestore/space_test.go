@@ -5,8 +5,8 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -116,7 +116,7 @@ func TestCompactionsArePacedUntilLevelZeroGrows(t *testing.T) {
 
 	eventually(t, "the pacer starts", pacer.isEnabled.Load)
 	overwrite(2)
-	check(s.db.Compact(t.Context(), allKeys.start, allKeys.end, false))
+	check(s.db.Compact(allKeys.start, allKeys.end, false))
 	if pacer.readBytes.Load() == 0 || pacer.restAfter(compactionStepBytes) != compactionRest {
 		t.Error("the compaction was not paced")
 	}
@@ -129,7 +129,7 @@ func TestNoCompactionSpansThreeLevels(t *testing.T) {
 	const pairs = 4000
 	s := newStore(t, vfs.NewMem(), withSmallMemtables, func(options *pebble.Options) {
 		options.LBaseMaxBytes = 256 << 10
-		options.TargetFileSizes[0] = 16 << 10
+		options.Levels[0].TargetFileSize = 16 << 10
 	})
 
 	for first := 0; first < pairs; first += 20 {
@@ -142,7 +142,7 @@ func TestNoCompactionSpansThreeLevels(t *testing.T) {
 
 		keys := between(first, first+pairs/20)
 		clearRange(s, keys)
-		check(s.db.Compact(t.Context(), dataSpan(keys).start, dataSpan(keys).end, true))
+		check(s.db.Compact(dataSpan(keys).start, dataSpan(keys).end, true))
 	}
 
 	if count := s.db.Metrics().Compact.MultiLevelCount; count > 0 {

@@ -10,8 +10,8 @@ import (
 	"fmt"
 	"sync"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
@@ -29,7 +29,7 @@ type Options struct {
 	UnitLength func(key []byte) int
 	// Tune is optional, and changes the result of [DefaultPebbleOptions]. Settings that would break the storage
 	// contract are rejected. The store uses the FS for all its files. It replaces the Cleaner and the
-	// ReadaheadConfig. The default CacheSize is 32 MiB.
+	// ReadaheadConfigFn. Without a Cache, it has a cache of 32 MiB.
 	Tune func(options *pebble.Options)
 }
 
@@ -97,7 +97,6 @@ func (s *Store) Close() error {
 }
 
 // DB returns the database, for metrics and manual compactions. A direct write would make the replicas diverge.
-// Pebble 2.1 can panic if Compact is cancelled, or if it fails with parallelize set.
 func (s *Store) DB() *pebble.DB {
 	return s.db.DB
 }

@@ -10,20 +10,23 @@ import (
 	"testing"
 	"testing/iotest"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 
 	"raftyard"
 )
 
 func TestOnlySyncedBatchesAndTheirRecordsSurviveAPowerFailure(t *testing.T) {
-	disk := vfs.NewCrashableMem()
+	disk := vfs.NewStrictMem()
 	s := must(Open(storeDir, onDisk(disk)))
 	appendAll(s, []raftyard.Record{record("old"), record("kept")}, "a=1", "a=2")
 	appendAll(s, []raftyard.Record{{Key: []byte("old"), Deleted: true}}, "a=3")
 	check(s.Sync())
 	appendAll(s, []raftyard.Record{record("lost")}, "a=4")
-	expect(t, contents(newStore(t, losePower(s, disk))), "a=123 kept")
+	disk.SetIgnoreSyncs(true)
+	check(s.Close())
+	disk.ResetToSyncedState()
+	expect(t, contents(newStore(t, disk)), "a=123 kept")
 }
 
 func TestASnapshotIgnoresLaterWritesAndIsInstalledAtomically(t *testing.T) {
@@ -155,7 +158,7 @@ func TestManySmallSnapshotsCreateNoTables(t *testing.T) {
 		keys := between(number, number+1)
 		check(install(s, keys, encodePairs(number, number+1), &raftyard.Install{Replaced: keys}))
 	}
-	expect(t, fmt.Sprint(s.DB().Metrics().Total().TablesCount), "0")
+	expect(t, fmt.Sprint(s.DB().Metrics().Total().NumFiles), "0")
 }
 
 func TestAPlainPebbleDatabaseCanBeUpgradedAndDowngraded(t *testing.T) {
@@ -182,7 +185,6 @@ func TestOpeningRejectsBadOptionsAndASecondUser(t *testing.T) {
 		"Apply and Query": {},
 		"another process": onDisk(disk),
 		"DisableWAL":      onDisk(disk, func(options *pebble.Options) { options.DisableWAL = true }),
-		"do not raise":    onDisk(disk, func(options *pebble.Options) { options.FormatMajorVersion = pebble.FormatNewest }),
 	} {
 		if _, err := Open(storeDir, options); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("the error %q does not mention %q", err, want)

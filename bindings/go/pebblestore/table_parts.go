@@ -4,8 +4,9 @@ import (
 	"bytes"
 	"math/bits"
 	"slices"
+	"strconv"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )
@@ -23,7 +24,7 @@ const (
 
 // A tablePart is the part of a table that lies in some span. Its figures include overwritten and deleted pairs.
 type tablePart struct {
-	table uint64
+	table pebble.FileNum
 	keys  span
 	// bytes is the uncompressed size.
 	bytes, pairs float64
@@ -39,10 +40,15 @@ func listTableParts(db *database, keys span) (parts []tablePart, err error) {
 
 	for _, table := range slices.Concat(levels...) {
 		properties := table.Properties
-		share := min(float64(table.ApproximateSpanBytes)/float64(max(properties.DataSize, 1)), 1)
+		diskBytes, err := strconv.ParseFloat(properties.UserProperties["approximate-span-bytes"], 64)
+		if err != nil {
+			return nil, err
+		}
+
+		share := min(diskBytes/float64(max(properties.DataSize, 1)), 1)
 		size := float64(properties.RawKeySize+properties.RawValueSize) - keyOverheadBytes*float64(properties.NumEntries)
 		parts = append(parts, tablePart{
-			table: uint64(table.FileNum),
+			table: table.FileNum,
 			keys:  tableSpan(table.TableInfo).intersection(keys),
 			bytes: share * max(size, 0),
 			pairs: share * float64(properties.NumEntries-properties.NumDeletions),

@@ -13,7 +13,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 // A block ends with its kind of compression and its checksum.
@@ -33,13 +34,13 @@ type tableFS struct {
 	lastNumber atomic.Uint64
 }
 
-func (f *tableFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (f *tableFS) Create(path string) (vfs.File, error) {
 	if isTable(path) {
 		f.pause()
 	}
 
 	f.noteNumber(path)
-	return f.FS.Create(path, category)
+	return f.FS.Create(path)
 }
 
 func (f *tableFS) Link(from, to string) error {
@@ -55,7 +56,7 @@ func (f *tableFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error)
 	f.pause()
 	file, err := f.FS.Open(path, options...)
 	if errors.Is(err, fs.ErrNotExist) {
-		// Iterators and compactions must notice this failure like that of a read.
+		// Pebble would end the process for the original error.
 		return nil, f.faults.report(block{table: path}, corruptf("the table %s is missing", path))
 	}
 
@@ -85,17 +86,17 @@ func (f *tableFS) pause() {
 }
 
 func (f *tableFS) noteNumber(path string) {
-	number := f.number(path)
+	number := uint64(f.number(path))
 	for last := f.lastNumber.Load(); last < number; last = f.lastNumber.Load() {
 		f.lastNumber.CompareAndSwap(last, number)
 	}
 }
 
 // number returns 0 for a file that is neither a log nor a table.
-func (f *tableFS) number(path string) uint64 {
+func (f *tableFS) number(path string) pebble.FileNum {
 	digits, _, _ := strings.Cut(f.PathBase(path), ".")
 	number, _ := strconv.ParseUint(digits, 10, 64)
-	return number
+	return pebble.FileNum(number)
 }
 
 func isTable(path string) bool {

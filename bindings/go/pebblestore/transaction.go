@@ -4,7 +4,7 @@ import (
 	"errors"
 	"hash/crc32"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 )

@@ -42,9 +42,5 @@ func runRecovery(arguments []string, stdout, stderr io.Writer) int {
 		return 2
 	}
 
-	if err := upgradeStore(*dir); err != nil {
-		fmt.Fprintln(stderr, "error:", err)
-		return 1
-	}
 	return pebblestore.Recover(*dir, storeOptions, step, stdout, stderr)
 }

@@ -7,7 +7,6 @@ import (
 
 	"raftyard"
 	"raftyard/pebblestore"
-	"raftyard/pebblestore/migrate"
 )
 
 // How long a node that closes waits for other nodes to take over its leaders.
@@ -32,20 +31,11 @@ func withDemoOptions(config raftyard.Config) raftyard.Config {
 
 // openNode keeps the log and the database in subdirectories of config.Dir.
 func openNode(config raftyard.Config) (*node, error) {
-	if err := upgradeStore(config.Dir); err != nil {
-		return nil, err
-	}
-
 	cluster, err := pebblestore.OpenCluster(config, storeOptions)
 	if err != nil {
 		return nil, err
 	}
 	return &node{cluster, filepath.Join(config.Dir, "backup")}, nil
-}
-
-// upgradeStore converts the data that this example wrote in release 0.1.4. A new program does not need this step.
-func upgradeStore(nodeDir string) error {
-	return migrate.Upgrade(filepath.Join(nodeDir, "data"))
 }
 
 func (n *node) close() error {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble"
 
 	"raftyard"
 	"raftyard/internal/loopback"
