@@ -17,7 +17,7 @@ const FORMAT: u32 = 1;
 const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Manifest {
+pub(super) struct BackupManifest {
     format: u32,
     /// Backups of earlier versions have no origin.
     #[serde(flatten)]
@@ -102,13 +102,13 @@ pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<Fil
     }
 }
 
-impl Manifest {
-    pub(super) fn new(groups: Vec<FileChecksum>, origin: Origin) -> Manifest {
-        Manifest { format: FORMAT, origin: Some(origin), groups }
+impl BackupManifest {
+    pub(super) fn new(groups: Vec<FileChecksum>, origin: Origin) -> BackupManifest {
+        BackupManifest { format: FORMAT, origin: Some(origin), groups }
     }
 
-    pub(super) fn read(from: impl Read) -> io::Result<Manifest> {
-        let manifest: Manifest = serde_json::from_reader(io::BufReader::new(from.take(MANIFEST_BYTES_MAX)))?;
+    pub(super) fn read(from: impl Read) -> io::Result<BackupManifest> {
+        let manifest: BackupManifest = serde_json::from_reader(io::BufReader::new(from.take(MANIFEST_BYTES_MAX)))?;
         match manifest.format == FORMAT && (1..=usize::from(SLOTS)).contains(&manifest.groups.len()) {
             true => Ok(manifest),
             false => Err(io::Error::other("the backup is corrupt, or was written by a newer version of Raftyard")),
@@ -134,7 +134,7 @@ impl Manifest {
     /// Identifies the data of this backup. It leaves out the origin, because a node of an earlier version must compute
     /// the same value.
     pub(super) fn checksum(&self) -> String {
-        Sha1::from(Manifest { origin: None, ..self.clone() }.json()).digest().to_string()
+        Sha1::from(BackupManifest { origin: None, ..self.clone() }.json()).digest().to_string()
     }
 }
 
@@ -146,9 +146,10 @@ mod tests {
     fn the_origin_is_optional_and_does_not_change_the_checksum() {
         let released =
             "{\n  \"format\": 1,\n  \"groups\": [\n    {\n      \"bytes\": 1,\n      \"sha1\": \"a\"\n    }\n  ]\n}";
-        let old = Manifest::read(released.as_bytes()).expect("a valid manifest");
+        let old = BackupManifest::read(released.as_bytes()).expect("a valid manifest");
         let origin = Origin::now(u64::MAX, 1);
-        let new = Manifest::read(&Manifest::new(old.groups.clone(), origin.clone()).json()[..]).expect("valid");
+        let new =
+            BackupManifest::read(&BackupManifest::new(old.groups.clone(), origin.clone()).json()[..]).expect("valid");
         assert_eq!((&old.origin, &new.origin), (&None, &Some(origin)));
         let checksum = Sha1::from(released).digest().to_string();
         assert_eq!([old.checksum(), new.checksum()], [checksum.clone(), checksum]);

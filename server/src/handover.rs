@@ -2,7 +2,7 @@
 //! timeouts. The node keeps serving clients during the transfers. After a restart, the library moves the leadership
 //! back.
 
-use super::membership::{Membership, View};
+use super::membership::{ServerMembership, View};
 use raftyard_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ const HANDOVER_MAX: Duration = Duration::from_secs(5);
 /// How long clients are still redirected afterwards, while the other nodes learn who leads.
 const LINGER: Duration = Duration::from_millis(400);
 
-pub(super) async fn transfer_leadership(node: &Node, membership: &Arc<Membership>) {
+pub(super) async fn transfer_leadership(node: &Node, membership: &Arc<ServerMembership>) {
     let led = |view: Arc<View>| view.groups.iter().filter(|group| group.leader == Some(node.id())).count();
     let before = led(membership.view());
 

@@ -9,7 +9,7 @@ use super::address::bare_host;
 use super::commands::client::Failure;
 use super::front::Groups;
 use super::machine::calls::table::find;
-use super::membership::{Membership, View};
+use super::membership::{ServerMembership, View};
 use super::reply::Reply;
 use super::reply::answer::SLOT_IS_MOVING;
 use super::request::Request;
@@ -27,7 +27,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether a request definitely had no effect because its slot is changing leaders or groups. A node without a replica
 /// treats every request in this way, unless it knows a leader that is up.
-pub(super) fn is_changing_leader(failure: &Failure, membership: &Membership) -> bool {
+pub(super) fn is_changing_leader(failure: &Failure, membership: &ServerMembership) -> bool {
     use NotProposed::{NoSuchGroup, NotLeader, Superseded, Transferring};
     let own = membership.own();
     match failure {
@@ -46,7 +46,7 @@ pub(super) fn is_changing_leader(failure: &Failure, membership: &Membership) -> 
 /// Redirects such a request to the next leader, or fails if no leader is elected. The redirect may point to this node,
 /// because a local retry could silently reorder the request after later requests of its pipeline.
 pub(super) fn await_leader(
-    membership: Arc<Membership>,
+    membership: Arc<ServerMembership>,
     groups: &Groups,
     failure: Failure,
     started_at: Instant,
@@ -77,14 +77,14 @@ pub(super) fn await_leader(
 }
 
 /// Redirects a request that arrives while no node is attached, if the leader of its keys is known.
-pub(super) fn redirect(membership: &Membership, request: Request<'_>) -> Option<Reply> {
+pub(super) fn redirect(membership: &ServerMembership, request: Request<'_>) -> Option<Reply> {
     let words: Vec<_> = request.from(0).collect();
     let command = find(request.name()).filter(|command| command.takes(words.len()))?;
     let slot = command.slot(&words).ok().filter(|slot| *slot < SLOTS)?;
     Route::new(membership, slot).redirect_to_leader()
 }
 
-pub(super) fn of_failure(membership: &Membership, failure: Failure) -> Reply {
+pub(super) fn of_failure(membership: &ServerMembership, failure: Failure) -> Reply {
     let route = |slot| Route::new(membership, slot);
     match failure {
         Failure::Write(_, ProposeError::Unknown(unknown)) => {
@@ -132,7 +132,7 @@ struct Route {
 }
 
 impl Route {
-    fn new(membership: &Membership, slot: u16) -> Route {
+    fn new(membership: &ServerMembership, slot: u16) -> Route {
         let view = membership.view();
         Route { group_index: view.layout.index_of_slot(slot, &membership.boundary), view, own: membership.own(), slot }
     }

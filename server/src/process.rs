@@ -6,7 +6,7 @@ use super::commands::client::Store;
 use super::error::ServeError;
 use super::machine::{Clocks, Machine};
 use super::membership::client::Access;
-use super::membership::{DataDir, Membership, Phase, Progress};
+use super::membership::{DataDir, Phase, Progress, ServerMembership};
 use super::nodes::Nodes;
 use super::options::{Options, ServeArgs};
 use super::port::Server;
@@ -36,7 +36,7 @@ struct Process<'a> {
     options: Options,
     signals: Signals,
     tls: Option<Tls>,
-    membership: Arc<Membership>,
+    membership: Arc<ServerMembership>,
     server: Server,
     admin: Admin,
 }
@@ -107,7 +107,7 @@ impl Process<'_> {
         let ports: Vec<_> = [&nodes.ports].into_iter().chain(nodes.peers.values()).cloned().collect();
         let listen = SocketAddr::new(options.listen_ip(), nodes.ports.clients.port());
         let membership =
-            Membership::start(&options, directory, nodes, access(&options, options.tls_clients, tls.as_ref()))?;
+            ServerMembership::start(&options, directory, nodes, access(&options, options.tls_clients, tls.as_ref()))?;
         let server = Server::start(listen, &options, Arc::clone(&membership), tls.clone())?;
         let admin = Admin::start(&options, &ports, Arc::clone(&membership), server.counters(), tls.clone())?;
         Ok(Process { args, options, signals, tls, membership, server, admin })

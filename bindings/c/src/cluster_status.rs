@@ -2,7 +2,7 @@
 
 use crate::cluster::{RAFTYARD_NODE_ACTIVE, RAFTYARD_NODE_DRAINED, RAFTYARD_NODE_LEAVING};
 use crate::jobs::JobInfo;
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::operations::{OperationCount, OperationStatus};
 use crate::outcome::Outcome;
 use crate::problems::{CatalogStatus, ClusterEvent, ClusterProblem};
@@ -171,7 +171,7 @@ pub struct NodeStatus {
 pub struct PartitionStatus {
     partition: *const Partition,
     /// The members. The `index` is not set.
-    membership: *const Membership,
+    membership: *const GroupMembership,
     /// The leader's node, or 0.
     leader: u64,
     /// The size that the store has measured.
@@ -352,7 +352,7 @@ impl PartitionStatus {
 
         PartitionStatus {
             partition: Partition::lend(&status.descriptor, arena),
-            membership: Membership::lend(&status.members, LogIndex(0), None, arena),
+            membership: GroupMembership::lend(&status.members, LogIndex(0), None, arena),
             leader: id_or_zero(status.leader),
             bytes: usage.bytes,
             load: usage.load,

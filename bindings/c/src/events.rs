@@ -2,7 +2,7 @@
 
 use crate::codes::Code;
 use crate::error::required;
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::queue::Queue;
@@ -52,7 +52,7 @@ pub struct Event {
     term: u64,
     index: u64,
     number: u64,
-    membership: *const Membership,
+    membership: *const GroupMembership,
     text: Text,
 }
 
@@ -82,7 +82,7 @@ impl Event {
                 Event { node: id_or_zero(leader), term: term.0, ..of_group(RAFTYARD_EVENT_LEADER_CHANGED, group) }
             }
             MembersChanged { group, configuration, index, .. } => Event {
-                membership: Membership::lend(&configuration, index, None, arena),
+                membership: GroupMembership::lend(&configuration, index, None, arena),
                 ..of_group(RAFTYARD_EVENT_MEMBERS_CHANGED, group)
             },
             GroupFailed { group, failure, .. } => {

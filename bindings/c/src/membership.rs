@@ -49,7 +49,7 @@ pub struct Member {
 /// The members of a group. There are none while a new replica waits for its leader. This struct can grow.
 #[derive(Debug)]
 #[repr(C)]
-pub struct Membership {
+pub struct GroupMembership {
     members: *const Member,
     count: usize,
     /// The index of the entry that contains this membership, or 0 for the initial members.
@@ -229,13 +229,13 @@ impl Member {
     }
 }
 
-impl Membership {
+impl GroupMembership {
     pub(crate) fn lend(
         configuration: &Configuration,
         index: LogIndex,
         context: Option<&Bytes>,
         arena: &mut Arena,
-    ) -> *const Membership {
+    ) -> *const GroupMembership {
         let kind = |replica| {
             if configuration.keeps_vote(replica) {
                 RAFTYARD_MEMBER_VOTER
@@ -254,7 +254,7 @@ impl Membership {
         };
         let (members, count) = arena.array(configuration.members().iter().map(convert).collect());
         let context = context.map(|context| arena.bytes(context)).unwrap_or_default();
-        arena.one(Membership {
+        arena.one(GroupMembership {
             members,
             count,
             index: index.0,

@@ -2,7 +2,7 @@
 
 use crate::codes::Code;
 use crate::error::{Error, Result};
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::queue::Results;
@@ -29,7 +29,7 @@ pub struct Entry {
     term: u64,
     command: Slice,
     /// The new members, or null.
-    membership: *const Membership,
+    membership: *const GroupMembership,
     is_command: bool,
 }
 
@@ -170,7 +170,7 @@ impl Entry {
         match content {
             EntryContent::Command(data) => Entry { command: arena.bytes(&data), is_command: true, ..empty },
             EntryContent::Membership { configuration, context } => {
-                Entry { membership: Membership::lend(&configuration, index, Some(&context), arena), ..empty }
+                Entry { membership: GroupMembership::lend(&configuration, index, Some(&context), arena), ..empty }
             }
             EntryContent::Empty => empty,
         }

@@ -2,7 +2,7 @@
 
 use crate::codes::Code;
 use crate::error::Result;
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::node::Node;
 use crate::outcome::Outcome;
 use crate::reply::Reply;
@@ -44,7 +44,7 @@ pub struct GroupStatus {
     commit_index: u64,
     applied_index: u64,
     /// The newest membership in the log, which may be uncommitted.
-    membership: *const Membership,
+    membership: *const GroupMembership,
     /// The other members. Only the leader lists them.
     peers: *const *const PeerStatus,
     peer_count: usize,
@@ -195,7 +195,7 @@ impl GroupStatus {
             durable_index: status.durable_index.0,
             commit_index: status.commit_index.0,
             applied_index: status.applied_index.0,
-            membership: Membership::lend(&status.configuration, status.configuration_index, None, arena),
+            membership: GroupMembership::lend(&status.configuration, status.configuration_index, None, arena),
             peers,
             peer_count,
             failure: status.failure.map(|failure| arena.text(failure.reason)).unwrap_or_default(),

@@ -1,11 +1,12 @@
 //! A frame with a batch of protocol messages: the messages are laid out by rkyv in the body, the data of entries is raw
 //! in the payload.
 //!
-//! The body starts with one [`Head`] per message. rkyv's list follows, and has only the messages that lack a compact form.
+//! The body starts with one [`MessageHead`] per message. rkyv's list follows, and has only the messages that lack
+//! a compact form.
 
 mod reader;
 
-use super::compact::{HEAD_BYTES, Head, length_prefix};
+use super::compact::{HEAD_BYTES, MessageHead, length_prefix};
 use super::frame::{FrameKind, finish_shared_frame, start_frame};
 use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
@@ -124,7 +125,7 @@ impl BatchWriter {
     pub(crate) fn push_compact<const WIDE: bool>(
         &mut self,
         out: &mut Vec<u8>,
-        head: Head<WIDE>,
+        head: MessageHead<WIDE>,
         message: &Message<'_>,
         checksums: &mut ChecksumCache,
     ) {
@@ -164,7 +165,7 @@ impl BatchWriter {
         message: &Message<'_>,
         checksums: &mut ChecksumCache,
     ) {
-        self.heads.push(Head::archived(message.group, identity).to_bytes());
+        self.heads.push(MessageHead::archived(message.group, identity).to_bytes());
         if self.start.is_none() {
             self.start = Some(start_frame(out));
         }

@@ -31,7 +31,7 @@ const COUNT_SHIFT: u32 = 56;
 
 /// One head. docs/internals/wire.md specifies its layout.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head<const WIDE: bool = false> {
+pub(crate) struct MessageHead<const WIDE: bool = false> {
     group: GroupId,
     identity: GroupIdentity,
     /// The index, and its distance from the commit index.
@@ -47,10 +47,10 @@ pub(crate) struct CommandData<'a> {
     bytes: &'a [u8],
 }
 
-impl Head {
+impl MessageHead {
     /// Returns the head of a message that has no compact form.
-    pub(super) const fn archived(group: GroupId, identity: GroupIdentity) -> Head {
-        Head { group, identity, indexes: 0, rest: (ARCHIVED as u64) << COUNT_SHIFT }
+    pub(super) const fn archived(group: GroupId, identity: GroupIdentity) -> MessageHead {
+        MessageHead { group, identity, indexes: 0, rest: (ARCHIVED as u64) << COUNT_SHIFT }
     }
 
     /// Whether the message is in rkyv's list.
@@ -59,7 +59,7 @@ impl Head {
     }
 }
 
-impl<const WIDE: bool> Head<WIDE> {
+impl<const WIDE: bool> MessageHead<WIDE> {
     /// Returns the head that encodes `message`, if the message fits this layout.
     #[inline(always)]
     pub(crate) fn of(identity: GroupIdentity, message: &Message<'_>) -> Option<Self> {
@@ -95,14 +95,19 @@ impl<const WIDE: bool> Head<WIDE> {
             )
         };
         let indexes = index | lag << INDEX_BITS;
-        (index >> INDEX_BITS | excess == 0).then_some(Head { group: message.group, identity, indexes, rest })
+        (index >> INDEX_BITS | excess == 0).then_some(MessageHead { group: message.group, identity, indexes, rest })
     }
 
     #[inline(always)]
     pub(super) fn read(bytes: &[u8; HEAD_BYTES]) -> Self {
         let words = bytes.as_chunks::<8>().0;
         let word = |at: usize| u64::from_le_bytes(words[at]);
-        Head { group: GroupId(word(0)), identity: GroupIdentity::read(&words[1]), indexes: word(2), rest: word(3) }
+        MessageHead {
+            group: GroupId(word(0)),
+            identity: GroupIdentity::read(&words[1]),
+            indexes: word(2),
+            rest: word(3),
+        }
     }
 
     #[inline(always)]
@@ -253,7 +258,7 @@ mod tests {
     fn write_as<const WIDE: bool>(messages: &[Message<'_>]) -> (Vec<u8>, Vec<bool>) {
         let (mut writer, mut out, identity) = (BatchWriter::default(), Vec::new(), GroupIdentity::read(&IDENTITY));
         let mut push = |message: &Message<'_>| {
-            let head = Head::<WIDE>::of(identity, message);
+            let head = MessageHead::<WIDE>::of(identity, message);
             if let Some(head) = head {
                 writer.push_compact(&mut out, head, message, &mut ChecksumCache::new(1));
             } else {

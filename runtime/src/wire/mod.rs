@@ -26,7 +26,7 @@ pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub use commit_notice::NoticeHead;
 pub(crate) use commit_notice::{CommitNotice, EncodedNotice};
-pub(crate) use compact::Head;
+pub(crate) use compact::MessageHead;
 pub(crate) use decoder::FrameBuffer;
 pub use decoder::{Decoder, PartialFrame};
 pub use drain_level::DrainLevel;

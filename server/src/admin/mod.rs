@@ -26,7 +26,7 @@ use super::address::Ports;
 use super::error::AdminError;
 use super::front::counters::Counters;
 use super::log;
-use super::membership::Membership;
+use super::membership::ServerMembership;
 use super::options::{AdminPort, Options};
 use super::tls::Tls;
 use certificates::Certificates;
@@ -56,7 +56,7 @@ impl Admin {
     pub(super) fn start(
         options: &Options,
         ports: &[Ports],
-        membership: Arc<Membership>,
+        membership: Arc<ServerMembership>,
         counters: Arc<Counters>,
         tls: Option<Tls>,
     ) -> Result<Admin, AdminError> {

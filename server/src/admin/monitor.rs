@@ -14,7 +14,7 @@ use super::{VERSION, problems};
 use crate::front::counters::Counters;
 use crate::log;
 use crate::membership::survey::{ProblemQuery, QUERIES_MAX};
-use crate::membership::{self, Membership, View};
+use crate::membership::{self, ServerMembership, View};
 use crate::problem::Problem;
 use raftyard_node::Node;
 use raftyard_node::health::{Health, HealthQuery};
@@ -39,7 +39,7 @@ const STARTUP_INTERVAL: Duration = Duration::from_millis(50);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 pub(super) struct Monitor {
-    membership: Arc<Membership>,
+    membership: Arc<ServerMembership>,
     counters: Arc<Counters>,
     data_dir: PathBuf,
     /// The URL of the admin port, or the reason why the port is off.
@@ -80,7 +80,7 @@ struct State {
 
 impl Monitor {
     pub(super) fn new(
-        membership: Arc<Membership>,
+        membership: Arc<ServerMembership>,
         counters: Arc<Counters>,
         data_dir: PathBuf,
         url: String,

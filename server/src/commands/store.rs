@@ -10,7 +10,7 @@ use crate::machine::clock::{ClockReading, Role, SharedClock};
 use crate::machine::command::tick;
 use crate::machine::keys::{NEVER, Time};
 use crate::machine::{Clocks, background};
-use crate::membership::Membership;
+use crate::membership::ServerMembership;
 use bytes::Bytes;
 use futures_timer::Delay;
 use raftyard_node::errors::ReadError;
@@ -41,7 +41,7 @@ const MOVING_SLOTS_MAX: u16 = 2048;
 pub(crate) struct Store {
     pub(crate) layout: Layout,
     pub(super) groups: Vec<Group>,
-    pub(super) membership: Arc<Membership>,
+    pub(super) membership: Arc<ServerMembership>,
     pub(super) scripts: Arc<Scripts>,
     pub(super) admission: Arc<Admission>,
     pub(super) transport: Transport,
@@ -59,7 +59,7 @@ pub(super) struct Group {
 }
 
 impl Store {
-    pub(crate) fn new(node: &Node, clocks: &Clocks, membership: Arc<Membership>, config: &NodeConfig) -> Store {
+    pub(crate) fn new(node: &Node, clocks: &Clocks, membership: Arc<ServerMembership>, config: &NodeConfig) -> Store {
         membership.memory.update_limit();
         let layout = membership.view().layout;
         let empty = Store {

@@ -6,7 +6,7 @@ pub(super) mod counters;
 
 use super::commands::client::Store;
 use super::credentials::Credentials;
-use super::membership::{Membership, Phase};
+use super::membership::{Phase, ServerMembership};
 use super::options::{Limits, Options};
 use super::reply::Reply;
 use clients::Clients;
@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 
 /// The state that all client connections share. It lives as long as the process.
 pub(super) struct Frontend {
-    pub(super) membership: Arc<Membership>,
+    pub(super) membership: Arc<ServerMembership>,
     pub(super) limits: Limits,
     pub(super) durability: Durability,
     pub(super) started: Instant,
@@ -39,7 +39,7 @@ pub(super) struct Groups {
 }
 
 impl Frontend {
-    pub(super) fn new(options: &Options, membership: Arc<Membership>) -> Frontend {
+    pub(super) fn new(options: &Options, membership: Arc<ServerMembership>) -> Frontend {
         let counters = Arc::<Counters>::default();
         Frontend {
             membership,

@@ -9,7 +9,7 @@ use super::changes::{self, updated};
 use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
 use super::topology::{Id, Topology};
-use super::{Membership, blocking, random, resharding};
+use super::{ServerMembership, blocking, random, resharding};
 use crate::machine::command::{Operation, encode};
 use crate::reply::answer::reply;
 use crate::reply::{OK, Reply};
@@ -28,7 +28,7 @@ pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Reply, Failure
     Ok(reply(group.read(ReadMode::Index, query).await.map_err(Failure::later)?.response))
 }
 
-impl Membership {
+impl ServerMembership {
     /// Records the nodes' latest reports in the topology, removes the nodes that have finished leaving, and advances a
     /// resharding.
     pub(super) async fn coordinate(&self) {

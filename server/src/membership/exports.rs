@@ -1,7 +1,7 @@
 //! Exports of groups that a backup is reading. Each export is an unlinked file in the data directory.
 
 use super::protocol::{Exported, Failure};
-use super::{Membership, blocking, coordinator, lock, random};
+use super::{ServerMembership, blocking, coordinator, lock, random};
 use crate::archive;
 use raftyard_node::GroupId;
 use raftyard_node::errors::BackupError;
@@ -59,7 +59,7 @@ impl Exports {
     }
 }
 
-impl Membership {
+impl ServerMembership {
     /// Exports a group, including every write that was acknowledged before this call.
     pub(super) async fn export_group(&self, id: GroupId) -> Result<Option<Exported>, Failure> {
         let Some(group_index) = self.running()?.1.layout().index_of(id) else { return Ok(None) };

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::cluster_state::ClusterState;
 use super::contradiction::{self, Witness};
 use super::protocol::{Failure, Report, Request, Sender};
-use super::{Membership, TICK, previous_release};
+use super::{ServerMembership, TICK, previous_release};
 use raftyard_beacon::Address;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const ANNOUNCE_MAX: Duration = Duration::from_secs(1);
 /// Each node in the cluster adds this much to the interval between report requests.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(10);
 
-impl Membership {
+impl ServerMembership {
     /// Runs one polling task for each peer address, until the process exits.
     pub(crate) async fn gossip(self: Arc<Self>) {
         let mut tasks: HashMap<Address, JoinHandle<()>> = HashMap::new();

@@ -3,7 +3,7 @@
 //! Release 0.1.0 stored no topology, so a node derives epoch 0 from its peer list and its logs. Later releases stored a
 //! topology with a lower feature level, which the coordinator raises as soon as a majority runs.
 
-use super::Membership;
+use super::ServerMembership;
 use super::data_dir::Record;
 use super::startup::{Progress, check_slots};
 use super::topology::{Id, LEVEL, NodeRecord, Topology};
@@ -45,7 +45,7 @@ impl Topology {
     }
 }
 
-impl Membership {
+impl ServerMembership {
     /// Derives the topology for a node that was opened without one, because release 0.1.0 has written its logs.
     pub(crate) fn derive_topology(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
         if self.topology().is_some() {

@@ -78,7 +78,7 @@ pub(super) enum Phase {
 
 /// This node's knowledge of its cluster, shared by all threads.
 #[derive(Debug)]
-pub(super) struct Membership {
+pub(super) struct ServerMembership {
     nodes: Nodes,
     /// Resolves the members' addresses for the library's node.
     resolver: Arc<Directory>,
@@ -121,7 +121,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.expect("it is not cancelled, and doesn't panic")
 }
 
-impl Membership {
+impl ServerMembership {
     /// This node's id. While the node waits for admission, this is the id that it requests, or zero.
     pub(super) fn own(&self) -> NodeId {
         NodeId(self.own.load(Ordering::Relaxed))

@@ -4,7 +4,7 @@
 //! the leaders have sent their commit indexes.
 
 use super::cluster_state::ClusterState;
-use super::{Membership, TICK};
+use super::{ServerMembership, TICK};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::GroupStatus;
 use raftyard_node::{GroupId, Node};
@@ -31,7 +31,7 @@ impl Replay {
     }
 }
 
-impl Membership {
+impl ServerMembership {
     /// The number of entries that this node has yet to apply from the logs that it started with.
     pub(crate) fn entries_to_replay(&self) -> u64 {
         let cluster_state = self.cluster_state();

@@ -2,7 +2,7 @@
 
 use super::protocol::{Failure, Replica, Request, Verified};
 use super::recovery::{self, has_state};
-use super::{Membership, status};
+use super::{ServerMembership, status};
 use crate::reply::Reply;
 use bytes::Bytes;
 use raftyard_node::errors::{ControlError, CreateGroupError};
@@ -30,7 +30,7 @@ async fn is_restricted(group: &GroupHandle, status: &GroupStatus) -> Result<bool
     }
 }
 
-impl Membership {
+impl ServerMembership {
     /// Handles `RAFTYARD`, given the arguments after the command name. Runs on any executor.
     pub(crate) async fn answer(self: &Arc<Self>, arguments: Vec<Bytes>) -> Reply {
         let Some(Ok(request)) = arguments.first().map(|request| serde_json::from_slice(request)) else {

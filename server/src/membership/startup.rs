@@ -7,8 +7,8 @@ use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
 use super::protocol::{BootstrapSettings, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, initial_config};
-use super::{Membership, Phase, TICK, contradiction, lock};
-use crate::archive::{self, MANIFEST, Manifest};
+use super::{Phase, ServerMembership, TICK, contradiction, lock};
+use crate::archive::{self, BackupManifest, MANIFEST};
 use crate::error::ServeError;
 use crate::nodes::Nodes;
 use crate::options::Options;
@@ -41,14 +41,14 @@ pub(crate) enum Progress {
     Again,
 }
 
-impl Membership {
+impl ServerMembership {
     /// Reads the data directory's record and starts polling the other nodes.
     pub(crate) fn start(
         options: &Options,
         data_dir: DataDir,
         nodes: Nodes,
         access: Access,
-    ) -> Result<Arc<Membership>, ServeError> {
+    ) -> Result<Arc<ServerMembership>, ServeError> {
         let (record, inherited) = data_dir.load()?;
         check_settings(options, &nodes, &record)?;
 
@@ -57,7 +57,7 @@ impl Membership {
         cluster_state.contradiction.clone_from(&contradiction);
 
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
-        let membership = Arc::new(Membership {
+        let membership = Arc::new(ServerMembership {
             nodes,
             resolver: Arc::new(Directory::fixed(BTreeMap::new()).map_err(ServeError::System)?),
             exports: Exports::new(&data_dir.path),
@@ -254,9 +254,9 @@ impl Membership {
 fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identity, ServeError> {
     let staged = archive::staged(&options.node.data_dir);
     let backup =
-        (staged.exists() && !record.created).then(|| File::open(staged.join(MANIFEST)).and_then(Manifest::read));
+        (staged.exists() && !record.created).then(|| File::open(staged.join(MANIFEST)).and_then(BackupManifest::read));
     let backup = backup.transpose().map_err(ServeError::Staged)?;
-    let slots = backup.as_ref().map_or(options.slots_of_new(), Manifest::slots);
+    let slots = backup.as_ref().map_or(options.slots_of_new(), BackupManifest::slots);
     check_slots(options, slots)?;
     Ok(Identity {
         cluster_id: options.node.cluster,
@@ -274,7 +274,7 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
             nodes: nodes.initial_members.clone(),
             groups: slots.groups(),
             replicas: options.replicas,
-            backup: backup.as_ref().map(Manifest::checksum),
+            backup: backup.as_ref().map(BackupManifest::checksum),
         },
     })
 }

@@ -3,11 +3,11 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{ClusterStatus, NodeStatus, Report, Resharding};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
-use super::{Membership, Phase, View};
+use super::{Phase, ServerMembership, View};
 use raftyard_node::NodeId;
 use std::time::Instant;
 
-impl Membership {
+impl ServerMembership {
     /// The progress of a resharding that operators see. A restarted node cannot learn the boundary from groups that have no
     /// leader, so it shows the progress from before its restart.
     pub(crate) fn shown_moved_slots(&self, view: &View) -> u16 {

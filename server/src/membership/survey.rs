@@ -3,7 +3,7 @@
 //! The problems are not part of the periodic reports, because a script that has just caused or fixed a problem must
 //! not get an earlier sample.
 
-use super::Membership;
+use super::ServerMembership;
 use super::client::Client;
 use super::protocol::{Failure, Request};
 use super::topology::Id;
@@ -24,7 +24,7 @@ pub(crate) type Survey = BTreeMap<Id, Vec<Problem>>;
 /// A request to this node's monitor.
 pub(crate) type ProblemQuery = oneshot::Sender<Vec<Problem>>;
 
-impl Membership {
+impl ServerMembership {
     /// Returns the queries that the monitor must answer.
     pub(crate) fn problem_queries(&self) -> mpsc::Receiver<ProblemQuery> {
         let (sender, receiver) = mpsc::channel(QUERIES_MAX);

@@ -4,10 +4,10 @@
 //! the beacon's contents can change between the choice of an address and the connection to it.
 
 use super::client::{Access, Trust};
-use super::{Membership, lock};
+use super::{ServerMembership, lock};
 use raftyard_beacon::Address;
 
-impl Membership {
+impl ServerMembership {
     /// The access to a peer whose address comes from the settings, the topology or the beacon.
     pub(super) fn access_to_peer(&self, address: &Address) -> Access {
         self.access_with(if self.is_configured(address) { Trust::Known } else { Trust::Unverified })

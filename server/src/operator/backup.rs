@@ -3,7 +3,7 @@
 use super::download::Download;
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, salvage};
-use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
+use crate::archive::{self, BackupManifest, FileChecksum, MANIFEST, Origin};
 use crate::files;
 use crate::membership::protocol::{Report, Request};
 use raftyard_node::files::{create_private_dir, private_file};
@@ -55,7 +55,7 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
     })
 }
 
-fn summarize(manifest: &Manifest) -> Result<(), OperatorError> {
+fn summarize(manifest: &BackupManifest) -> Result<(), OperatorError> {
     Ok(writeln!(io::stderr(), "{} groups, {} bytes", manifest.groups.len(), thousands(manifest.bytes()))?)
 }
 
@@ -66,19 +66,19 @@ fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), Operato
     salvage::describe_gaps(&manifest).map_or(Ok(()), |gaps| Err(OperatorError::Unsettled(gaps)))
 }
 
-fn to_directory(target: &mut Target, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
+fn to_directory(target: &mut Target, origin: Origin, directory: &Path) -> Result<BackupManifest, OperatorError> {
     let failed = OperatorError::file(directory);
     create_private_dir(directory, |_| false).map_err(&failed)?;
     let sums = each_group(target, |name, bytes| {
         let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
     })?;
-    let manifest = Manifest::new(sums, origin);
+    let manifest = BackupManifest::new(sums, origin);
     manifest.write(directory).map_err(&failed)?;
     Ok(manifest)
 }
 
-fn to_stdout(target: &mut Target, origin: Origin) -> Result<Manifest, OperatorError> {
+fn to_stdout(target: &mut Target, origin: Origin) -> Result<BackupManifest, OperatorError> {
     if io::stdout().is_terminal() {
         return Err(OperatorError::Usage(
             "standard output is a terminal: redirect it, or specify a directory".to_owned(),
@@ -92,7 +92,7 @@ fn to_stdout(target: &mut Target, origin: Origin) -> Result<Manifest, OperatorEr
         header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
         Ok(tar.append_data(&mut header, name, bytes)?)
     };
-    let manifest = Manifest::new(each_group(target, &mut append)?, origin);
+    let manifest = BackupManifest::new(each_group(target, &mut append)?, origin);
     append(MANIFEST, &manifest.json())?;
     tar.into_inner()?.flush()?;
     Ok(manifest)

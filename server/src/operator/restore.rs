@@ -2,7 +2,7 @@
 //! each node imports the groups that are assigned to it.
 
 use super::{OperatorError, salvage};
-use crate::archive::{self, FileChecksum, MANIFEST, Manifest};
+use crate::archive::{self, BackupManifest, FileChecksum, MANIFEST};
 use crate::files;
 use flate2::bufread::GzDecoder;
 use raftyard_node::files::{create_private_dir, private_file};
@@ -37,7 +37,7 @@ pub struct RestoreArgs {
 struct Staging {
     directories: Vec<PathBuf>,
     sums: BTreeMap<usize, FileChecksum>,
-    manifest: Option<Manifest>,
+    manifest: Option<BackupManifest>,
     progress: Progress,
 }
 
@@ -166,7 +166,7 @@ impl Staging {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name == MANIFEST {
             let corrupt = |error| OperatorError::Corrupt(format!("{MANIFEST} ({error})"));
-            let manifest = Manifest::read(&mut *content).map_err(corrupt)?;
+            let manifest = BackupManifest::read(&mut *content).map_err(corrupt)?;
             if self.manifest.as_ref().is_some_and(|earlier| earlier.groups != manifest.groups) {
                 return Err(OperatorError::Refused(
                     "the archive contains more than one backup: unpack it, and restore one of its directories".into(),
@@ -184,7 +184,7 @@ impl Staging {
         Ok(copies.iter().try_for_each(File::sync_all)?)
     }
 
-    fn finish(&mut self) -> Result<Manifest, OperatorError> {
+    fn finish(&mut self) -> Result<BackupManifest, OperatorError> {
         let manifest = self.manifest.take().ok_or_else(|| OperatorError::Corrupt(MANIFEST.to_owned()))?;
         let group_indexes = (0..manifest.groups.len()).chain(self.sums.keys().copied());
         if let Some(group_index) =

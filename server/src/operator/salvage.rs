@@ -7,7 +7,7 @@
 //! [reassembled](crate::machine::regroup) from the exports of all generations.
 
 use super::{OperatorError, recover};
-use crate::archive::{self, Manifest, Origin, state_file};
+use crate::archive::{self, BackupManifest, Origin, state_file};
 use crate::files;
 use crate::layout::Layout;
 use crate::machine::Machine;
@@ -67,7 +67,7 @@ struct Salvage<'a> {
 }
 
 /// Writes the newest replica of each group to `directory`. The manifest lists the groups that are incomplete.
-pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, OperatorError> {
+pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<BackupManifest, OperatorError> {
     let survivors = data_dirs.iter().map(|path| Survivor::open(path)).collect::<Result<Vec<_>, _>>()?;
     let first = survivors.iter().max_by_key(|survivor| survivor.layout.current.generation()).expect("a directory");
     let slots = first.layout.current;
@@ -93,11 +93,11 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
         archive::copy(&mut File::open(directory.join(archive::file_name(group_index)))?, &mut [io::sink()])
     };
     let sums = (0..usize::from(slots.groups())).map(sum).collect::<io::Result<_>>();
-    Ok(Manifest::new(sums.map_err(OperatorError::file(directory))?, origin))
+    Ok(BackupManifest::new(sums.map_err(OperatorError::file(directory))?, origin))
 }
 
 /// Describes the data that a backup is known to lack, if there is any.
-pub(super) fn describe_gaps(manifest: &Manifest) -> Option<String> {
+pub(super) fn describe_gaps(manifest: &BackupManifest) -> Option<String> {
     let origin = manifest.origin.as_ref()?;
     let gaps = [
         (&origin.missing_groups, "have no replica in the given data directories, so they are empty in the backup"),

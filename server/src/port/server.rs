@@ -5,7 +5,7 @@ use crate::commands::client::Store;
 use crate::error::ServeError;
 use crate::front::counters::Counters;
 use crate::front::{Frontend, Groups};
-use crate::membership::Membership;
+use crate::membership::ServerMembership;
 use crate::options::{OptionError, Options};
 use crate::tls::Tls;
 use raftyard_node::Node;
@@ -34,7 +34,7 @@ impl Server {
     pub(crate) fn start(
         address: SocketAddr,
         options: &Options,
-        membership: Arc<Membership>,
+        membership: Arc<ServerMembership>,
         tls: Option<Tls>,
     ) -> Result<Server, ServeError> {
         let front = Arc::new(Frontend::new(options, membership));

@@ -6,7 +6,7 @@ use super::{Foreign, State, demand, invoke, notify, table};
 use crate::codes::Code;
 use crate::error::{Error, Result};
 use crate::lock;
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::values::{Arena, Position, Slice, Text, id_or_zero};
 use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::machine::{self, Base, Checksum, Engine, EngineFactory, EngineSink, SnapshotSource};
@@ -75,14 +75,15 @@ pub struct EngineCallbacks {
         unsafe extern "C" fn(
             engine: *mut c_void,
             position: Position,
-            membership: *const Membership,
+            membership: *const GroupMembership,
             term: u64,
             output: *mut Output,
         ) -> Code,
     >,
     /// Receives a committed membership change, in log order with the commands.
-    apply_membership:
-        Option<unsafe extern "C" fn(engine: *mut c_void, membership: *const Membership, output: *mut Output) -> Code>,
+    apply_membership: Option<
+        unsafe extern "C" fn(engine: *mut c_void, membership: *const GroupMembership, output: *mut Output) -> Code,
+    >,
     /// Receives the leader's node, or 0. This is only a hint, because the leader may already have changed again.
     on_leader_change: Option<unsafe extern "C" fn(engine: *mut c_void, leader: u64, term: u64)>,
     /// Called when a failed callback has stopped the replica. `close` follows.
@@ -203,7 +204,7 @@ impl Engine for ForeignEngine {
 
     fn on_open(&mut self, base: &Base, term: Term) -> io::Result<()> {
         let arena = &mut Arena::default();
-        let membership = Membership::lend(&base.configuration, base.configuration_index, None, arena);
+        let membership = GroupMembership::lend(&base.configuration, base.configuration_index, None, arena);
         invoke!(self.table(), on_open(self.state(), base.position.into(), membership, term.0)).map(drop)
     }
 
@@ -231,7 +232,7 @@ impl Engine for ForeignEngine {
         let arena = &mut Arena::default();
         invoke!(
             self.table(),
-            apply_membership(self.state(), Membership::lend(configuration, index, Some(context), arena))
+            apply_membership(self.state(), GroupMembership::lend(configuration, index, Some(context), arena))
         )
         .map(drop)
     }

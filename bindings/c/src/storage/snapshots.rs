@@ -5,7 +5,7 @@ use super::partitions::Record;
 use super::{demand, invoke, notify};
 use crate::codes::Code;
 use crate::error::{Error, Result, guard, required};
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::values::{Arena, Position, Range, Slice, Text, array, free, give};
 use raftyard_cluster::StoreErrorKind;
 use raftyard_node::Bytes;
@@ -59,7 +59,7 @@ pub struct Install {
     /// For a group, the position to store and to report from now on.
     pub(super) position: Position,
     /// For a group, its members at that position.
-    pub(super) membership: *const Membership,
+    pub(super) membership: *const GroupMembership,
     /// For a partition, the keys to delete first. They include the range of the snapshot.
     pub(super) replaced: Range,
     /// For a partition, the records to write.
@@ -247,7 +247,7 @@ impl ForeignSink {
 
     pub(super) fn install_group(&mut self, base: &Base) -> io::Result<()> {
         let arena = &mut Arena::default();
-        let membership = Membership::lend(&base.configuration, base.configuration_index, None, arena);
+        let membership = GroupMembership::lend(&base.configuration, base.configuration_index, None, arena);
         self.install(Install { position: base.position.into(), membership, ..Install::default() })
     }
 

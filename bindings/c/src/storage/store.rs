@@ -5,7 +5,7 @@ use super::output::Output;
 use super::snapshots::{ForeignSink, ForeignSource, Sink, Source};
 use super::{Foreign, check_flags, demand, invoke, notify, table};
 use crate::codes::Code;
-use crate::membership::Membership;
+use crate::membership::GroupMembership;
 use crate::values::{Arena, Position, Slice, first_of, id_or_zero};
 use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Base, Checksum};
@@ -29,7 +29,7 @@ pub struct Batch {
     commands: *const Command,
     count: usize,
     /// The new members, or null.
-    membership: *const Membership,
+    membership: *const GroupMembership,
     /// False if the responses are discarded, as on a follower. The data that you write must not depend on this.
     needs_responses: bool,
 }
@@ -179,7 +179,7 @@ fn lend(parts: &[GroupBatch<'_>], commands: &mut Vec<Command>, arena: &mut Arena
         Command::lend_all(commands, part.commands());
         let membership = part
             .membership()
-            .map(|entry| Membership::lend(&entry.configuration, position.index, Some(&entry.context), arena));
+            .map(|entry| GroupMembership::lend(&entry.configuration, position.index, Some(&entry.context), arena));
         Batch {
             group: part.group().0,
             position: position.into(),

@@ -5,7 +5,7 @@ use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, LARGE_APPEND_BYTES, SharedEntries, finish_frame,
+    BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, LARGE_APPEND_BYTES, MessageHead, SharedEntries, finish_frame,
     start_frame,
 };
 use raftyard_raft::{Body, GroupId, Message, NodeId};
@@ -77,7 +77,7 @@ impl Links {
         } else if open + bytes > self.frame_bytes_max {
             out.writer.finish(&mut out.buffer);
         }
-        match <Head>::of(identity, message) {
+        match <MessageHead>::of(identity, message) {
             Some(head) => out.writer.push_compact(&mut out.buffer, head, message, &mut self.checksums),
             // The copy lets the compiler keep the fields of a compact message in registers.
             None => out.put_wide_or_archived(identity, &{ *message }, bytes, &mut self.checksums),
@@ -263,7 +263,7 @@ impl OutLink {
         bytes: usize,
         checksums: &mut ChecksumCache,
     ) {
-        if let Some(head) = Head::<true>::of(identity, message) {
+        if let Some(head) = MessageHead::<true>::of(identity, message) {
             return self.writer.push_compact(&mut self.buffer, head, message, checksums);
         }
 

@@ -2,7 +2,7 @@
 
 use super::{ArchivedWireBatch, ArchivedWireBody, ArchivedWireEntry, ArchivedWireMessage, position};
 use crate::identity::GroupIdentity;
-use crate::wire::compact::{CommandData, HEAD_BYTES, Head};
+use crate::wire::compact::{CommandData, HEAD_BYTES, MessageHead};
 use crate::wire::frame::{Frame, FrameError};
 use crate::wire::pool::Pool;
 use bytes::Bytes;
@@ -72,8 +72,8 @@ pub struct Batch<'a> {
 
 /// A message in its compact form. The commands are copied out of the frame only when they are taken from the iterator.
 pub(crate) enum CompactMessage<'a, 'p, const WIDE: bool> {
-    Acceptance(Head<WIDE>),
-    Append(Head<WIDE>, CopiedCommands<'a, 'p>),
+    Acceptance(MessageHead<WIDE>),
+    Append(MessageHead<WIDE>, CopiedCommands<'a, 'p>),
 }
 
 /// The commands of a [`CompactMessage`].
@@ -109,7 +109,7 @@ impl<'a> Batch<'a> {
     /// Like [`groups`](Batch::groups), and also whether each message is an acknowledgement with a narrow head.
     #[inline(always)]
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (GroupId, bool)> {
-        self.heads.iter().map(<Head>::read).map(|head| (head.group(), head.is_acceptance()))
+        self.heads.iter().map(<MessageHead>::read).map(|head| (head.group(), head.is_acceptance()))
     }
 
     /// Offers the next message to `handle` if it has this compact layout. Skips the message and returns true if `handle` does.
@@ -119,7 +119,7 @@ impl<'a> Batch<'a> {
         handle: impl FnOnce(CompactMessage<'a, '_, WIDE>) -> bool,
     ) -> bool {
         let Some((head, later)) = self.heads.split_first() else { return false };
-        let head = Head::<WIDE>::read(head);
+        let head = MessageHead::<WIDE>::read(head);
         if head.is_acceptance() {
             if !handle(CompactMessage::Acceptance(head)) {
                 return false;
@@ -140,7 +140,7 @@ impl<'a> Batch<'a> {
     /// The identity of the sender of the next message.
     #[must_use]
     pub fn identity(&self) -> GroupIdentity {
-        self.heads.first().map_or(GroupIdentity::UNKNOWN, |head| <Head>::read(head).identity())
+        self.heads.first().map_or(GroupIdentity::UNKNOWN, |head| <MessageHead>::read(head).identity())
     }
 
     /// Reads the next message, or returns `None` at the end of the batch. The data of an append's
@@ -162,7 +162,7 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn read_without_entries(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
-        match self.heads.split_off_first().map(|bytes| (<Head>::read(bytes), Head::<true>::read(bytes))) {
+        match self.heads.split_off_first().map(|bytes| (<MessageHead>::read(bytes), MessageHead::<true>::read(bytes))) {
             Some((head, _)) if head.is_archived() => self.read_archived().map(Some),
             Some((_, wide)) if wide.is_compact() => self.read_compact(wide).map(Some),
             Some((head, _)) => self.read_compact(head).map(Some),
@@ -171,7 +171,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    fn read_compact<const WIDE: bool>(&mut self, head: Head<WIDE>) -> Result<Message<'static>, FrameError> {
+    fn read_compact<const WIDE: bool>(&mut self, head: MessageHead<WIDE>) -> Result<Message<'static>, FrameError> {
         let (commands, rest) = head.split_commands(self.payload)?;
         self.payload = rest;
         for (index, data) in (head.index().0 + 1..).zip(commands) {

@@ -26,12 +26,12 @@ pub(super) enum Node<V> {
 /// Sorted by position and name. A search costs mostly cache misses, so the positions are stored together.
 #[derive(Clone, Debug)]
 pub(super) struct Entries<T> {
-    pub(super) heads: [Head; ENTRIES_MAX],
+    pub(super) heads: [EntryHead; ENTRIES_MAX],
     pub(super) items: Vec<(Name, T)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Head {
+pub(super) struct EntryHead {
     pub(super) position: u32,
     /// Unused in a branch.
     pub(super) tag: u8,
@@ -79,7 +79,7 @@ impl<V: Tagged> Tree<V> {
                 (Ok(index), None) => (Some(leaf.remove(index).2), true),
                 (Err(index), Some(new)) => {
                     let tag = V::tag(name);
-                    leaf.insert(index, (Head { position, tag }, Name::new(name), new));
+                    leaf.insert(index, (EntryHead { position, tag }, Name::new(name), new));
                     self.tags |= 1 << tag;
                     (None, false)
                 }
@@ -109,7 +109,7 @@ impl<V: Tagged> Tree<V> {
             (Node::Branch(branch), 1) => Some(branch.items[0].1.clone()),
             (_, ENTRIES_MAX) => {
                 let mut branch = Entries::new();
-                branch.insert(0, (Head::default(), Name::new(&[]), self));
+                branch.insert(0, (EntryHead::default(), Name::new(&[]), self));
                 branch.repair(0);
                 Some(Tree::of(Node::Branch(branch)))
             }
@@ -164,7 +164,7 @@ impl<V: Tagged> Entries<Tree<V>> {
 
 impl<T> Entries<T> {
     fn new() -> Entries<T> {
-        Entries { heads: [Head::default(); ENTRIES_MAX], items: Vec::new() }
+        Entries { heads: [EntryHead::default(); ENTRIES_MAX], items: Vec::new() }
     }
 
     /// Returns the index of a name, or the index at which to insert it.
@@ -176,7 +176,7 @@ impl<T> Entries<T> {
         found.map(|index| start + index).map_err(|index| start + index)
     }
 
-    fn insert(&mut self, index: usize, (head, name, item): (Head, Name, T)) {
+    fn insert(&mut self, index: usize, (head, name, item): (EntryHead, Name, T)) {
         let length = self.items.len();
         self.heads.copy_within(index..length, index + 1);
         self.heads[index] = head;
@@ -185,7 +185,7 @@ impl<T> Entries<T> {
         self.items.insert(index, (name, item));
     }
 
-    fn remove(&mut self, index: usize) -> (Head, Name, T) {
+    fn remove(&mut self, index: usize) -> (EntryHead, Name, T) {
         let head = self.heads[index];
         self.heads.copy_within(index + 1..self.items.len(), index);
         let (name, item) = self.items.remove(index);
@@ -194,7 +194,7 @@ impl<T> Entries<T> {
 
     /// Takes all entries of the next node if they fit. Otherwise, divides the entries evenly, and returns the new lower
     /// bound of the next node.
-    fn balance(&mut self, next: &mut Entries<T>) -> Option<(Head, Name)> {
+    fn balance(&mut self, next: &mut Entries<T>) -> Option<(EntryHead, Name)> {
         let total = self.items.len() + next.items.len();
         let kept = if total < ENTRIES_MAX { total } else { total / 2 };
         while self.items.len() < kept {

@@ -2,7 +2,7 @@
 
 use super::Census;
 use crate::machine::slot_sizes;
-use crate::membership::Membership;
+use crate::membership::ServerMembership;
 use crate::membership::client::Client;
 use crate::membership::protocol::{Failure, Request};
 use crate::membership::topology::Topology;
@@ -19,7 +19,7 @@ const REPLY_MAX: Duration = Duration::from_secs(6);
 /// Maximum number of queries in flight.
 const QUERIES_MAX: usize = 512;
 
-impl Membership {
+impl ServerMembership {
     pub(in crate::membership) async fn census(&self, topology: &Topology) -> Result<Census, Failure> {
         let (own, view, mut requests) = (self.own(), self.view(), JoinSet::new());
         for (&id, node) in view.nodes.iter().filter(|(id, node)| **id != own && node.up) {
