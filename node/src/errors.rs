@@ -17,8 +17,6 @@ pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
 pub use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 pub use raftyard_runtime::cause::Cause;
 pub use raftyard_runtime::driver::CoreLost;
-#[cfg(feature = "tls")]
-pub use raftyard_runtime::driver::tls::CertificateError;
 pub use raftyard_runtime::founding::CreateOrJoinError;
 pub use raftyard_runtime::request::{
     ChangeError, CompactError, ControlError, CreateGroupError, EntriesError, Limit, NotProposed, Overload,

@@ -241,6 +241,12 @@ pub struct IoError {
     pub errno: i32,
 }
 
+impl From<IoError> for std::io::Error {
+    fn from(error: IoError) -> std::io::Error {
+        std::io::Error::new(std::io::Error::from_raw_os_error(error.errno).kind(), error)
+    }
+}
+
 /// The outcome of an operation.
 pub type IoResult = Result<IoOutput, IoError>;
 

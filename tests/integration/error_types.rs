@@ -47,11 +47,6 @@ errors!(LIBRARY_ERRORS:
     raftyard::errors::NotHandled,
 );
 
-#[cfg(feature = "tls")]
-errors!(TLS_ERRORS: raftyard::errors::CertificateError);
-#[cfg(not(feature = "tls"))]
-const TLS_ERRORS: &[&str] = &["raftyard::errors::CertificateError"];
-
 #[cfg(feature = "beacon")]
 errors!(BEACON_ERRORS:
     raftyard::beacon::AddressError,
@@ -75,7 +70,7 @@ fn every_error_of_the_library_is_checked() {
     let sources = concat!(include_str!("../../node/src/lib.rs"), include_str!("../../node/src/errors.rs"));
     let exported = sources.split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
-        let mut paths = LIBRARY_ERRORS.iter().chain(TLS_ERRORS).filter_map(|path| path.split('<').next());
+        let mut paths = LIBRARY_ERRORS.iter().filter_map(|path| path.split('<').next());
         let is_listed = paths.any(|path| path.trim_end().ends_with(&format!("::{error}")));
         assert!(is_listed, "{error} is not on the list");
     }

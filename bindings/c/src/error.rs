@@ -63,6 +63,10 @@ impl Error {
         Error::new(RAFTYARD_INVALID_OPTION, message)
     }
 
+    pub(crate) fn certificate(error: io::Error) -> Error {
+        Error::new(RAFTYARD_CERTIFICATE, error)
+    }
+
     pub(crate) fn stopped() -> Error {
         Error::new(RAFTYARD_STOPPED, "the node has been shut down")
     }
@@ -162,12 +166,6 @@ impl From<OpenError> for Error {
 impl From<CoreLost> for Error {
     fn from(error: CoreLost) -> Error {
         Error::new(code_of(error.root_cause()), error)
-    }
-}
-
-impl From<CertificateError> for Error {
-    fn from(error: CertificateError) -> Error {
-        Error::new(RAFTYARD_CERTIFICATE, error)
     }
 }
 

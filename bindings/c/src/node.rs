@@ -272,7 +272,8 @@ pub extern "C" fn raftyard_node_replace_tls(
     guard(|| {
         let without = || Error::option("the node was started without TLS; restart it with certificates");
         let tls = required("node", node)?.tls.as_ref().ok_or_else(without)?;
-        Ok(tls.replace(authorities.read("authorities")?, certificate.read("certificate")?, key.read("key")?)?)
+        tls.replace(authorities.read("authorities")?, certificate.read("certificate")?, key.read("key")?)
+            .map_err(Error::certificate)
     })
 }
 

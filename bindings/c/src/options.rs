@@ -162,7 +162,8 @@ impl Options {
             let missing = |_| Err(Error::option("tls_mode is set, but the node has no certificates; set them too"));
             return self.tls_mode.map_or(Ok(None), missing);
         };
-        Ok(Some(NodeTls::new(authorities, certificate, key)?.with_mode(self.tls_mode.unwrap_or_default())))
+        let tls = NodeTls::new(authorities, certificate, key).map_err(Error::certificate)?;
+        Ok(Some(tls.with_mode(self.tls_mode.unwrap_or_default())))
     }
 }
 

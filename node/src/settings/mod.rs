@@ -17,5 +17,5 @@ pub use raftyard_runtime::driver::Resolver;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::{NodeTls, TlsMode};
 pub use raftyard_runtime::group::GroupOptions;
-pub use raftyard_storage::device::{IoDriver, ParseIoDriverError};
+pub use raftyard_storage::device::IoDriver;
 pub use raftyard_storage::io::WriteMode;

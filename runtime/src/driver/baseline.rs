@@ -14,7 +14,7 @@ use super::ring::{Event, Ring};
 use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::device::{DirectoryError, IoDriver, UringDisk, check_direct_io};
 use raftyard_storage::io::{
-    BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoError, IoId, IoOp, IoOutput, SegmentNumber, WriteMode,
+    BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoId, IoOp, IoOutput, SegmentNumber, WriteMode,
 };
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -37,27 +37,13 @@ const WARM_UP: usize = 50;
 /// A callback that receives the duration of each round, and returns whether to run another round.
 type Rounds<'a> = &'a mut (dyn FnMut(Duration) -> bool + Send);
 
-/// The reason why the hardware baseline could not be measured.
-#[derive(Debug, thiserror::Error)]
-pub enum FloorError {
-    /// A system call for a socket, an eventfd or a thread failed.
-    #[error("measuring the hardware baseline failed: {0}")]
-    System(#[from] io::Error),
-    /// The disk failed.
-    #[error("measuring the hardware baseline failed: {0}")]
-    Disk(#[from] IoError),
-    /// One of the measuring threads panicked.
-    #[error("measuring the hardware baseline failed: a thread panicked")]
-    Panicked,
-}
-
 /// Performs `samples` sequential durable writes of 4 KiB, and returns the duration of each. This call blocks.
 ///
 /// The writes go to a temporary, zero-filled file in `dir`. The directory must exist.
 ///
 /// # Errors
 /// Returns an error if a system call or the disk failed, or if a measuring thread panicked.
-pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorError> {
+pub fn durable_write(dir: &Path, samples: usize) -> io::Result<Vec<Duration>> {
     collect(samples, |should_continue| {
         on_thread("raftyard-floor", || durable_writes(dir.to_owned(), IoDriver::for_this_host(), 0, should_continue))
     })
@@ -71,14 +57,11 @@ pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorE
 ///
 /// # Errors
 /// Returns an error if a system call failed or a measuring thread panicked.
-pub fn loopback_rtt(samples: usize) -> Result<Vec<Duration>, FloorError> {
+pub fn loopback_rtt(samples: usize) -> io::Result<Vec<Duration>> {
     collect(samples, |should_continue| over_loopback(Via::Runtime, should_continue))
 }
 
-fn collect(
-    samples: usize,
-    measure: impl FnOnce(Rounds<'_>) -> Result<(), FloorError>,
-) -> Result<Vec<Duration>, FloorError> {
+fn collect(samples: usize, measure: impl FnOnce(Rounds<'_>) -> io::Result<()>) -> io::Result<Vec<Duration>> {
     let mut times = Vec::with_capacity(WARM_UP + samples);
     measure(&mut |time| {
         times.push(time);
@@ -87,7 +70,7 @@ fn collect(
     Ok(times.split_off(WARM_UP))
 }
 
-fn over_loopback(via: Via, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+fn over_loopback(via: Via, should_continue: Rounds<'_>) -> io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let far = listener.accept()?.0;
@@ -108,15 +91,15 @@ fn over_loopback(via: Via, should_continue: Rounds<'_>) -> Result<(), FloorError
 
     let echo = std::thread::Builder::new().name("raftyard-echo".to_owned()).spawn(move || pinned(last, echo))?;
     let measured = on_thread("raftyard-rtt", move || pinned(first, round_trips));
-    echo.join().map_err(|_| FloorError::Panicked)??;
+    echo.join().map_err(|_| panicked())??;
     measured
 }
 
 /// Runs `task` on a dedicated thread, as a core does, because only the thread that creates a ring may use it.
-fn on_thread(name: &'static str, task: impl FnOnce() -> Result<(), FloorError> + Send) -> Result<(), FloorError> {
+fn on_thread(name: &'static str, task: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name(name.to_owned()).spawn_scoped(scope, task)?;
-        thread.join().map_err(|_| FloorError::Panicked)?
+        thread.join().map_err(|_| panicked())?
     })
 }
 
@@ -130,11 +113,15 @@ fn pinned<T>(cpu: Option<core_affinity::CoreId>, task: impl FnOnce() -> T) -> T 
     task()
 }
 
+fn panicked() -> io::Error {
+    io::Error::other("a thread panicked")
+}
+
 fn lacks_direct_io(dir: &Path) -> bool {
     matches!(check_direct_io(dir), Err(DirectoryError::NoDirectIo))
 }
 
-fn durable_writes(root: PathBuf, driver: IoDriver, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+fn durable_writes(root: PathBuf, driver: IoDriver, writer: u16, should_continue: Rounds<'_>) -> io::Result<()> {
     let driver = if lacks_direct_io(&root) { IoDriver::EpollBuffered } else { driver };
     let mut disk = UringDisk::open_with(root, 8, driver)?;
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(writer.into())) };
@@ -165,7 +152,7 @@ fn durable_writes(root: PathBuf, driver: IoDriver, writer: u16, should_continue:
 }
 
 /// Executes a disk operation in the way that a core does, and waits for its result.
-fn execute(ring: &mut Ring, op: IoOp) -> Result<IoOutput, FloorError> {
+fn execute(ring: &mut Ring, op: IoOp) -> io::Result<IoOutput> {
     ring.submit_to_disk(IoId(0), op);
     let mut done = None;
     loop {
@@ -178,7 +165,7 @@ fn execute(ring: &mut Ring, op: IoOp) -> Result<IoOutput, FloorError> {
 }
 
 /// Echoes every message until the other side closes the connection.
-fn echo(socket: TcpStream, driver: IoDriver) -> Result<(), FloorError> {
+fn echo(socket: TcpStream, driver: IoDriver) -> io::Result<()> {
     let notifier = Notifier::new()?;
     let mut ring = Ring::without_disk(notifier.as_fd(), driver)?;
     let index = ring.open(socket.into())?;
@@ -200,7 +187,7 @@ fn echo(socket: TcpStream, driver: IoDriver) -> Result<(), FloorError> {
     }
 }
 
-fn round_trips(socket: TcpStream, driver: IoDriver, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+fn round_trips(socket: TcpStream, driver: IoDriver, should_continue: Rounds<'_>) -> io::Result<()> {
     let notifier = Notifier::new()?;
     let mut ring = Ring::without_disk(notifier.as_fd(), driver)?;
     let index = ring.open(socket.into())?;

@@ -2,7 +2,6 @@
 
 use super::{CERTIFICATE_FILE, KEY_FILE};
 use raftyard_node::NodeId;
-use raftyard_node::errors::CertificateError;
 use raftyard_node::files::create_dir_durably;
 use raftyard_node::settings::NodeTls;
 use raftyard_terminal::stdout;
@@ -66,7 +65,7 @@ pub enum CertsError {
     #[error("cannot create a certificate: {0}")]
     Make(#[from] rcgen::Error),
     #[error(transparent)]
-    Unusable(#[from] CertificateError),
+    Unusable(io::Error),
     #[error("cannot write to standard output: {0}")]
     Output(io::Error),
 }
@@ -133,7 +132,7 @@ impl Authority {
 
     fn for_all_nodes(&self, cluster: u64) -> Result<NodeTls, CertsError> {
         let (certificate, key) = self.sign(&NodeTls::name(cluster, None), &[], AUTHORITY_DAYS)?;
-        Ok(NodeTls::new(self.certificate.as_bytes(), certificate.as_bytes(), key.as_bytes())?)
+        NodeTls::new(self.certificate.as_bytes(), certificate.as_bytes(), key.as_bytes()).map_err(CertsError::Unusable)
     }
 
     fn params() -> Result<CertificateParams, rcgen::Error> {

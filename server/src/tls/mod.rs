@@ -6,11 +6,11 @@ pub(super) mod expiry;
 use expiry::Expiry;
 use raftyard_beacon::TlsFiles;
 use raftyard_node::NodeId;
-use raftyard_node::errors::CertificateError;
 use raftyard_node::settings::{NodeTls, TlsMode};
 use raftyard_terminal::tls::{AUTHORITY_FILE, FileError, Pem, client_config_for, provider};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -24,7 +24,7 @@ pub(crate) enum TlsError {
     #[error(transparent)]
     File(#[from] FileError),
     #[error("tls_dir = {directory:?}: {error}")]
-    Unusable { directory: PathBuf, error: CertificateError },
+    Unusable { directory: PathBuf, error: io::Error },
     #[error(
         "tls_dir = {directory:?}: the certificate is not for this node; create one with: raftyard certs --cluster \
          {cluster} --nodes {node}"
@@ -91,7 +91,7 @@ impl Tls {
 /// `for_peers` receives the CAs, the certificate and the key, and is the last step that can fail.
 fn read<T>(
     directory: &Path,
-    for_peers: impl FnOnce(&[u8], &[u8], &[u8]) -> Result<T, CertificateError>,
+    for_peers: impl FnOnce(&[u8], &[u8], &[u8]) -> io::Result<T>,
 ) -> Result<(Configs, T), TlsError> {
     let file = |name| Pem::read(directory.join(name));
     let (authorities, certificate, key) = (file(AUTHORITY_FILE)?, file(CERTIFICATE_FILE)?, file(KEY_FILE)?);

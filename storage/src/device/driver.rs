@@ -1,8 +1,8 @@
 //! The ways in which a device can perform I/O, and the choice between them.
 
 use super::probe::{deadlocking_kernel, probe};
-use std::fmt;
 use std::str::FromStr;
+use std::{fmt, io};
 
 /// How a core performs its disk and network I/O.
 ///
@@ -21,11 +21,6 @@ pub enum IoDriver {
     /// Like `Epoll`, but writes through the page cache and calls fdatasync.
     EpollBuffered,
 }
-
-/// A text is not the name of an [`IoDriver`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not an I/O driver; use {names}", names = IoDriver::NAMES)]
-pub struct ParseIoDriverError(String);
 
 impl IoDriver {
     /// The environment variable that selects the driver if a program leaves its setting at `Auto`.
@@ -49,7 +44,7 @@ impl IoDriver {
     ///
     /// # Errors
     /// Fails if the variable does not name a driver.
-    pub fn from_environment() -> Result<IoDriver, ParseIoDriverError> {
+    pub fn from_environment() -> io::Result<IoDriver> {
         let value = std::env::var_os(Self::VARIABLE).unwrap_or_default();
 
         match value.to_string_lossy().trim() {
@@ -76,10 +71,10 @@ impl fmt::Display for IoDriver {
 }
 
 impl FromStr for IoDriver {
-    type Err = ParseIoDriverError;
+    type Err = io::Error;
 
     /// Ignores case, quotes, spaces, dashes and underscores.
-    fn from_str(text: &str) -> Result<IoDriver, ParseIoDriverError> {
+    fn from_str(text: &str) -> io::Result<IoDriver> {
         let letters = text.trim().to_ascii_lowercase().replace(['"', '\'', ' ', '-', '_'], "");
 
         match letters.as_str() {
@@ -87,7 +82,10 @@ impl FromStr for IoDriver {
             "iouring" | "uring" => Ok(IoDriver::IoUring),
             "epoll" => Ok(IoDriver::Epoll),
             "epollbuffered" => Ok(IoDriver::EpollBuffered),
-            _ => Err(ParseIoDriverError(text.to_owned())),
+            _ => {
+                let problem = format!("{text:?} is not an I/O driver; use {}", IoDriver::NAMES);
+                Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
+            }
         }
     }
 }
@@ -99,9 +97,9 @@ mod tests {
     #[test]
     fn names_are_parsed_as_people_type_them() {
         for driver in [IoDriver::Auto, IoDriver::IoUring, IoDriver::Epoll, IoDriver::EpollBuffered] {
-            assert_eq!(driver.name().parse(), Ok(driver));
+            assert_eq!(driver.name().parse().ok(), Some(driver));
         }
-        assert_eq!(" \"IO-Uring\"\r\n".parse(), Ok(IoDriver::IoUring));
+        assert_eq!(" \"IO-Uring\"\r\n".parse().ok(), Some(IoDriver::IoUring));
 
         let error = "aio".parse::<IoDriver>().unwrap_err().to_string();
         assert_eq!(error, "\"aio\" is not an I/O driver; use auto, io_uring, epoll or epoll_buffered");

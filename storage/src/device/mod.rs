@@ -29,7 +29,7 @@ mod shared;
 mod syscall;
 
 pub use directory::{DirectoryError, check_direct_io, check_durable, check_log_directory, durability_warning};
-pub use driver::{IoDriver, ParseIoDriverError};
+pub use driver::IoDriver;
 pub use epoll::write_durably;
 pub use probe::{ALLOW_IO_URING, ProbeError, deadlocking_kernel, explain_ring_error, probe};
 pub use raw::{RAW_DEPTH_MAX, RawFile, RawWrites};

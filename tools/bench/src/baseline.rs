@@ -97,10 +97,11 @@ impl BaselineMeter {
         let ways = [(self.own, false), (Via::SystemCalls, false), (self.own, true), (Via::SystemCalls, true)];
         for ((samples, pooled), (via, contended)) in samples.iter_mut().zip(&mut self.pooled).zip(ways) {
             BenchError::check(interrupt)?;
-            *samples = match contended {
-                true => baseline::contended(&self.directory, via, self.writers, self.time)?,
-                false => baseline::alone(&self.directory, via, self.time)?,
+            let measured = match contended {
+                true => baseline::contended(&self.directory, via, self.writers, self.time),
+                false => baseline::alone(&self.directory, via, self.time),
             };
+            *samples = measured.map_err(BenchError::Baseline)?;
             pooled.writes.extend(&samples.writes);
             pooled.round_trips.extend(&samples.round_trips);
         }

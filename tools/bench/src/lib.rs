@@ -54,7 +54,6 @@ use data_dir::DataDirError;
 use hosts::HostError;
 pub use options::BenchCommand;
 use options::{BenchArgs, ReportArgs, Tool};
-use raftyard_node::baseline::FloorError;
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
@@ -75,8 +74,8 @@ pub(crate) enum BenchError {
     #[error(transparent)]
     Cluster(ClusterError),
     /// The hardware baseline could not be measured.
-    #[error(transparent)]
-    Baseline(#[from] FloorError),
+    #[error("measuring the hardware baseline failed: {0}")]
+    Baseline(std::io::Error),
     /// Running nodes can't be measured.
     #[error(transparent)]
     Target(#[from] TargetError),

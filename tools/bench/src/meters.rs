@@ -10,7 +10,7 @@ use super::long_run::Monitor;
 use super::options::BenchArgs;
 use super::paced_baseline::{PacedBaseline, PacedMeter};
 use super::{BenchError, cpus};
-use raftyard_node::baseline::{FloorError, Via};
+use raftyard_node::baseline::Via;
 use raftyard_node::settings::IoDriver;
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::memory::resident_bytes;
@@ -118,12 +118,12 @@ impl<'nodes> Meters<'nodes> for LocalMeters<'nodes> {
         self.readings.rss_bytes = resident_bytes();
 
         if let Some(rate) = rate.filter(|_| self.paced.is_none()) {
-            self.paced =
-                PacedMeter::new(&self.directory, self.args, self.readings.pinned, rate).map_err(FloorError::from)?;
+            self.paced = PacedMeter::new(&self.directory, self.args, self.readings.pinned, rate)
+                .map_err(BenchError::Baseline)?;
         }
 
         self.baseline.measure(interrupt)?;
-        self.paced.as_mut().map(PacedMeter::measure).transpose().map_err(FloorError::from)?;
+        self.paced.as_mut().map(PacedMeter::measure).transpose().map_err(BenchError::Baseline)?;
         Ok(())
     }
 

@@ -1,7 +1,8 @@
 //! Measures the disk and network baselines for a given duration, on an idle host or with concurrent writers.
 
-use super::{FloorError, Rounds, WARM_UP, durable_writes, over_loopback, raw};
+use super::{Rounds, WARM_UP, durable_writes, over_loopback, panicked, raw};
 use raftyard_storage::device::IoDriver;
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::mpsc;
@@ -54,7 +55,7 @@ pub struct Samples {
 ///
 /// # Errors
 /// Fails if a system call or the disk fails, or if a measuring thread panics.
-pub fn alone(dir: &Path, via: Via, time: Duration) -> Result<Samples, FloorError> {
+pub fn alone(dir: &Path, via: Via, time: Duration) -> io::Result<Samples> {
     let (writes, ()) = beside_writers(dir, via, 1, time, || ())?;
     Ok(Samples { writes, round_trips: round_trips(via, time)? })
 }
@@ -64,12 +65,12 @@ pub fn alone(dir: &Path, via: Via, time: Duration) -> Result<Samples, FloorError
 ///
 /// # Errors
 /// Returns the same errors as [`alone`].
-pub fn contended(dir: &Path, via: Via, writers: u16, time: Duration) -> Result<Samples, FloorError> {
+pub fn contended(dir: &Path, via: Via, writers: u16, time: Duration) -> io::Result<Samples> {
     let (writes, round_trips) = beside_writers(dir, via, writers, time, || round_trips(via, time))?;
     Ok(Samples { writes, round_trips: round_trips? })
 }
 
-fn round_trips(via: Via, time: Duration) -> Result<Vec<Duration>, FloorError> {
+fn round_trips(via: Via, time: Duration) -> io::Result<Vec<Duration>> {
     let mut sampler = Sampler::new(time);
     over_loopback(via, &mut |round| sampler.take(round))?;
     Ok(sampler.samples)
@@ -83,7 +84,7 @@ fn beside_writers<T>(
     writers: u16,
     time: Duration,
     then: impl FnOnce() -> T,
-) -> Result<(Vec<Duration>, T), FloorError> {
+) -> io::Result<(Vec<Duration>, T)> {
     let (writing, stop) = (AtomicU16::new(0), AtomicBool::new(false));
     let driver = via.driver();
     let write = |root, writer, should_continue: Rounds<'_>| match driver {
@@ -115,7 +116,7 @@ fn beside_writers<T>(
         let threads = threads.collect::<Result<Vec<_>, _>>()?;
         let measured = (samples.iter().flatten().collect(), then());
         drop(stop);
-        let ends = threads.into_iter().map(|thread| thread.join().unwrap_or(Err(FloorError::Panicked)));
+        let ends = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| Err(panicked())));
         ends.reduce(Result::and).transpose().map(|_| measured)
     })
 }

@@ -1,7 +1,7 @@
 //! Measures the hardware baseline with blocking system calls and none of a core's code. Any program can reach this
 //! baseline.
 
-use super::{FILE_BYTES, FloorError, MESSAGE_BYTES, Rounds, lacks_direct_io};
+use super::{FILE_BYTES, MESSAGE_BYTES, Rounds, lacks_direct_io};
 use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::device::write_durably;
 use raftyard_storage::io::BLOCK_BYTES;
@@ -23,7 +23,7 @@ pub fn create_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).custom_flags(flags.bits().cast_signed()).open(path)
 }
 
-pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> io::Result<()> {
     let path = root.join(format!("raw-{writer}"));
     let file = create_file(&path)?;
     file.write_all_at(&AlignedBuf::zeroed(FILE_BYTES as usize), 0)?;
@@ -42,7 +42,7 @@ pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds
     Ok(std::fs::remove_file(path)?)
 }
 
-pub(super) fn echo(mut socket: TcpStream) -> Result<(), FloorError> {
+pub(super) fn echo(mut socket: TcpStream) -> io::Result<()> {
     let mut message = [0; MESSAGE_BYTES];
     loop {
         match socket.read_exact(&mut message) {
@@ -53,7 +53,7 @@ pub(super) fn echo(mut socket: TcpStream) -> Result<(), FloorError> {
     }
 }
 
-pub(super) fn round_trips(mut socket: TcpStream, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+pub(super) fn round_trips(mut socket: TcpStream, should_continue: Rounds<'_>) -> io::Result<()> {
     let mut message = [7; MESSAGE_BYTES];
     loop {
         let begin = Instant::now();

@@ -10,8 +10,8 @@ use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiC
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::{fmt, io};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Whether a node uses and requires TLS on connections with its peers.
@@ -31,29 +31,6 @@ pub enum TlsMode {
 }
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
-
-/// The reason why certificates cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum CertificateError {
-    /// The CA certificates are not valid PEM certificates.
-    #[error("the certificate authority's certificate can't be used: {0}")]
-    Authority(Cause),
-    /// The certificate is not valid PEM, has expired, or is not signed by a trusted CA.
-    #[error("peers would reject the certificate: {0}")]
-    Certificate(Cause),
-    /// The private key is not valid PEM, or does not match the certificate.
-    #[error("the key can't be used: {0}")]
-    Key(Cause),
-    /// The certificate is for another node or cluster.
-    #[error("the certificate does not contain this node's name, {}", NodeTls::name(*cluster, Some(*node)))]
-    OtherNode {
-        /// This node's cluster.
-        cluster: u64,
-        /// This node.
-        node: NodeId,
-    },
-}
 
 /// The certificates for mutual TLS 1.3 between nodes. Both ends of a connection prove their cluster id and node id.
 ///
@@ -77,8 +54,8 @@ impl NodeTls {
     /// must be valid for both server and client authentication. Every pair of nodes must trust at least one common CA.
     ///
     /// # Errors
-    /// The error identifies which of the three inputs cannot be used.
-    pub fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<NodeTls, CertificateError> {
+    /// Returns an error of the kind [`InvalidData`](io::ErrorKind::InvalidData), whose message names the unusable input.
+    pub fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> io::Result<NodeTls> {
         let shared = Shared { configs: Configs::new(authorities, certificate, key)?, owner: None };
         Ok(NodeTls { mode: TlsMode::Require, shared: Arc::new(Mutex::new(shared)) })
     }
@@ -107,7 +84,7 @@ impl NodeTls {
     ///
     /// # Errors
     /// Returns an error if the current certificate is not valid for that node.
-    pub fn bind(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
+    pub fn bind(&self, cluster: u64, node: NodeId) -> io::Result<()> {
         let mut shared = self.locked();
         shared.owner = Some((cluster, node));
         shared.configs.check_owner(cluster, node)
@@ -118,7 +95,7 @@ impl NodeTls {
     /// # Errors
     /// Returns the same errors as [`new`](NodeTls::new), and also fails if the certificate is for another node. After
     /// an error, the old certificates remain in use.
-    pub fn replace(&self, authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<(), CertificateError> {
+    pub fn replace(&self, authorities: &[u8], certificate: &[u8], key: &[u8]) -> io::Result<()> {
         let configs = Configs::new(authorities, certificate, key)?;
         let mut shared = self.locked();
         if let Some((cluster, node)) = shared.owner {
@@ -166,12 +143,12 @@ struct Configs {
 }
 
 impl Configs {
-    fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> Result<Configs, CertificateError> {
+    fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> io::Result<Configs> {
         let provider = provider();
-        let roots = read_roots(authorities).map_err(CertificateError::Authority)?;
+        let roots = read_roots(authorities).map_err(invalid_authority)?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        let verifier = verifier.build().map_err(|error| CertificateError::Authority(error.into()))?;
-        let chain = read_certificates(certificate).map_err(CertificateError::Certificate)?;
+        let verifier = verifier.build().map_err(invalid_authority)?;
+        let chain = read_certificates(certificate).map_err(invalid_certificate)?;
         let certificate = chain[0].clone();
         let (now, algorithms) = (UnixTime::now(), provider.signature_verification_algorithms.all);
         let verified = verifier
@@ -180,8 +157,9 @@ impl Configs {
             .and_then(|parsed| {
                 verify_server_cert_signed_by_trust_anchor(&parsed, &roots, &chain[1..], now, algorithms)
             });
-        verified.map_err(|error| CertificateError::Certificate(error.into()))?;
-        let key = read_key(chain, key, &provider).map_err(CertificateError::Key)?;
+        verified.map_err(invalid_certificate)?;
+        let key =
+            read_key(chain, key, &provider).map_err(|error| invalid(format!("the key can't be used: {error}")))?;
         let tokens = roots.roots.iter().map(|root| xxh3_128(&root.subject_public_key_info));
         let tokens: Vec<Vec<u8>> = tokens.map(|token| format!("raftyard/{token:032x}").into()).collect();
 
@@ -204,11 +182,12 @@ impl Configs {
         Ok(Configs { certificate, client: Arc::new(client), server: Arc::new(server) })
     }
 
-    fn check_owner(&self, cluster: u64, node: NodeId) -> Result<(), CertificateError> {
+    fn check_owner(&self, cluster: u64, node: NodeId) -> io::Result<()> {
         if is_for(&self.certificate, cluster, node) {
             Ok(())
         } else {
-            Err(CertificateError::OtherNode { cluster, node })
+            let name = NodeTls::name(cluster, Some(node));
+            Err(invalid(format!("the certificate does not contain this node's name, {name}")))
         }
     }
 }
@@ -226,6 +205,18 @@ impl ResolvesServerCert for OnlyForPeers {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         hello.alpn()?.any(|offered| self.tokens.iter().any(|token| token == offered)).then(|| Arc::clone(&self.key))
     }
+}
+
+fn invalid(problem: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem)
+}
+
+fn invalid_authority(error: impl fmt::Display) -> io::Error {
+    invalid(format!("the certificate authority's certificate can't be used: {error}"))
+}
+
+fn invalid_certificate(error: impl fmt::Display) -> io::Error {
+    invalid(format!("peers would reject the certificate: {error}"))
 }
 
 fn provider() -> Arc<CryptoProvider> {

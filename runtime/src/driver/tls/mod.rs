@@ -5,7 +5,7 @@ mod certificates;
 mod stream;
 mod unauthenticated;
 
-pub use certificates::{CertificateError, NodeTls, TlsMode};
+pub use certificates::{NodeTls, TlsMode};
 
 use super::clock;
 use super::ring::{ConnectionIndex, Ring};
