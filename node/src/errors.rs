@@ -11,9 +11,8 @@
 pub use crate::backup::BackupError;
 pub use crate::node::create_groups::CreateGroupsError;
 pub use crate::sessions::client::SessionProposeError;
-pub use crate::settings::config::ConfigError;
 pub use crate::startup::error::OpenError;
-pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
+pub use raftyard_raft::ConfigurationError;
 pub use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 pub use raftyard_runtime::cause::Cause;
 pub use raftyard_runtime::driver::CoreLost;

@@ -16,7 +16,7 @@
 //! An entry of kind `Configuration` contains, in order: the version (1), flags (1 means forced), two zero bytes, the length of
 //! the configuration (4 bytes), the configuration, and the context that the change was proposed with.
 
-use crate::configuration::{Configuration, Parts};
+use crate::configuration::{Configuration, ConfigurationError, Parts};
 use crate::types::{Member, NodeId, ReplicaId};
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -24,11 +24,6 @@ use bytes::Bytes;
 const VERSION: u8 = 1;
 const FLAG_FORCED: u8 = 1;
 const ENTRY_HEADER_BYTES: usize = 8;
-
-/// The bytes are not a configuration that this version can decode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the bytes are not a configuration that this version can decode")]
-pub struct DecodeError;
 
 /// The contents of an entry of kind [`EntryKind::Configuration`](crate::EntryKind::Configuration).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,8 +58,8 @@ impl Configuration {
     ///
     /// # Errors
     /// Returns an error if the encoding has an unknown version or the configuration is invalid.
-    pub fn decode(bytes: &[u8]) -> Result<Configuration, DecodeError> {
-        decode(bytes).ok_or(DecodeError)
+    pub fn decode(bytes: &[u8]) -> Result<Configuration, ConfigurationError> {
+        decode(bytes).ok_or(ConfigurationError::Undecodable)
     }
 }
 
@@ -109,16 +104,16 @@ impl ConfigurationEntry {
     /// # Errors
     ///
     /// Returns an error if the encoding has an unknown version, or if the configuration is invalid or has no voter.
-    pub fn decode(data: &Bytes) -> Result<ConfigurationEntry, DecodeError> {
-        let (header, rest) = data.split_first_chunk::<ENTRY_HEADER_BYTES>().ok_or(DecodeError)?;
-        let [VERSION, flags, 0, 0, len @ ..] = *header else { return Err(DecodeError) };
+    pub fn decode(data: &Bytes) -> Result<ConfigurationEntry, ConfigurationError> {
+        let (header, rest) = data.split_first_chunk::<ENTRY_HEADER_BYTES>().ok_or(ConfigurationError::Undecodable)?;
+        let [VERSION, flags, 0, 0, len @ ..] = *header else { return Err(ConfigurationError::Undecodable) };
         let len = u32::from_le_bytes(len) as usize;
         if flags & !FLAG_FORCED != 0 || len > rest.len() {
-            return Err(DecodeError);
+            return Err(ConfigurationError::Undecodable);
         }
         let configuration = Configuration::decode(&rest[..len])?;
         if configuration.is_empty() {
-            return Err(DecodeError);
+            return Err(ConfigurationError::Undecodable);
         }
         let context = data.slice(ENTRY_HEADER_BYTES + len..);
         Ok(ConfigurationEntry { configuration, context, forced: flags & FLAG_FORCED != 0 })
@@ -169,7 +164,7 @@ mod tests {
             assert_eq!(out[2], place);
             assert_eq!(Configuration::decode(&out), Ok(configuration));
             out[2] = 5;
-            assert_eq!(Configuration::decode(&out), Err(DecodeError));
+            assert_eq!(Configuration::decode(&out), Err(ConfigurationError::Undecodable));
         }
     }
 
@@ -196,7 +191,7 @@ mod tests {
         assert_eq!(Configuration::decode(&out), Ok(Configuration::joining()));
         let configuration = Configuration::joining();
         let entry = ConfigurationEntry { configuration, context: Bytes::new(), forced: false };
-        assert_eq!(ConfigurationEntry::decode(&entry.encode()), Err(DecodeError));
+        assert_eq!(ConfigurationEntry::decode(&entry.encode()), Err(ConfigurationError::Undecodable));
     }
 
     #[test]
@@ -213,7 +208,7 @@ mod tests {
             }
         }
         for cut in 0..out.len() {
-            assert_eq!(Configuration::decode(&out[..cut]), Err(DecodeError));
+            assert_eq!(Configuration::decode(&out[..cut]), Err(ConfigurationError::Undecodable));
         }
     }
 }

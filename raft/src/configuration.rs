@@ -96,7 +96,7 @@ pub enum MemberChange {
     PreferLeader(ReplicaId),
 }
 
-/// The reason why a new or changed configuration is invalid.
+/// The reason why a new, changed or decoded configuration is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// There would be no voter, or all voters would be witnesses.
@@ -138,6 +138,9 @@ pub enum ConfigurationError {
     /// The request would change nothing.
     #[error("there is nothing to change")]
     Unchanged,
+    /// The bytes are not a configuration that this version can decode.
+    #[error("the bytes are not a configuration that this version can decode")]
+    Undecodable,
 }
 
 impl Configuration {

@@ -45,7 +45,7 @@ mod transfer;
 mod types;
 
 pub use check::MessageError;
-pub use codec::{ConfigurationEntry, DecodeError};
+pub use codec::ConfigurationEntry;
 pub use configuration::{Configuration, ConfigurationError, MemberChange};
 pub use election::CampaignError;
 pub use fetch::{Fetch, Purpose};

@@ -144,20 +144,6 @@ pub enum RestoreError {
     /// also occurs if the reported configuration index is higher than the applied index.
     #[error("the state machine reported an invalid applied index, term or configuration")]
     Machine,
-    /// The state machine of a new replica already contains data. That data is not in the log, so the other members
-    /// would never receive it.
-    #[error(
-        "its state machine already contains data that the other members would not receive: export the data with \
-         `export_state`, empty the state machine, and pass the exported file to `Node::import_group`"
-    )]
-    NotEmpty,
-    /// The node already has a replica or a state machine's data for this group id, but with different members or a
-    /// different initial state.
-    #[error(
-        "this node's replica or state machine already has data for this group id, but with different members or a \
-         different initial state; pass the same members, or remove that data first"
-    )]
-    OtherHistory,
     /// The replica lost data earlier, and stored a record of the loss. The log position in that record is impossible:
     /// its term is higher than the replica's current term, its index is above the maximum, or only one of its index and
     /// term is zero.

@@ -170,7 +170,7 @@ diagnoses! {
         Self::Exists(_) | Self::Removed { .. } => (Cause::Conflict, GiveUp),
         Self::Joint | Self::ZeroReplica | Self::ZeroId | Self::NotMember { .. } => (Cause::InvalidRequest, GiveUp),
         Self::UnknownNode { .. } => (Cause::UnknownNode, GiveUp),
-        Self::Machine { .. } => (Cause::MachineMismatch, GiveUp),
+        Self::Machine { .. } | Self::NotEmpty(_) | Self::OtherHistory(_) => (Cause::MachineMismatch, GiveUp),
         Self::MachineFailed { .. } => (Cause::MachineFailed, GiveUp),
         Self::EngineTimedOut { .. } => (Cause::EngineTimedOut, Retry),
         Self::Forgetful { .. } => (Cause::DataLost, GiveUp),

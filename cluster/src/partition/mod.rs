@@ -419,7 +419,7 @@ impl From<Members> for (Bytes, LogIndex) {
 }
 
 impl TryFrom<(Bytes, LogIndex)> for Members {
-    type Error = raftyard_node::errors::DecodeError;
+    type Error = raftyard_node::errors::ConfigurationError;
 
     fn try_from((bytes, index): (Bytes, LogIndex)) -> Result<Members, Self::Error> {
         Ok(Members { configuration: Arc::new(Configuration::decode(&bytes)?), index })

@@ -11,7 +11,7 @@ pub use directory::{BackupGroups, exported_groups};
 use crate::delivery::pending::Pending;
 use crate::delivery::send_request;
 use crate::entries::{LogIndex, LogPosition, Term};
-use crate::errors::{CreateGroupError, RestoreError};
+use crate::errors::CreateGroupError;
 use crate::machine::{Base, SnapshotSource};
 use crate::{Configuration, GroupConfig, GroupHandle, GroupId, Node, NodeId};
 use asyncband::oneshot;
@@ -280,7 +280,7 @@ fn import(
         Ok(()) => true,
         // A second attempt continues with the replica of the first.
         Err(CreateGroupError::Exists(_)) => false,
-        Err(CreateGroupError::Machine { error: RestoreError::OtherHistory, .. }) => {
+        Err(CreateGroupError::OtherHistory(_)) => {
             return Err(ControlError::HasState.into());
         }
         Err(error) => return Err(error.into()),

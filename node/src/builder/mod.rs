@@ -2,7 +2,7 @@
 
 use crate::label::Label;
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
-use crate::settings::config::{ConfigError, NodeConfig};
+use crate::settings::config::NodeConfig;
 use crate::settings::node_settings::NodeSettings;
 use crate::settings::options::NodeOptions;
 use crate::settings::{AddressBook, GroupOptions, HostPort};
@@ -181,7 +181,7 @@ impl NodeBuilder {
     /// let error = Node::builder(NodeId(1), "data").cores(0).validate().unwrap_err();
     /// assert_eq!(error.to_string(), "cores = 0: must be from 1 to 1024");
     /// ```
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> Result<(), OpenError> {
         self.settings.validate()
     }
 }

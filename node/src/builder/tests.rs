@@ -68,7 +68,7 @@ fn new_builder_has_the_default_settings() {
     let builder = builder();
     assert_eq!(builder.config(), &NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() });
     assert_eq!(format!("{:?}", builder.options()), format!("{:?}", NodeOptions::default()));
-    assert_eq!(builder.validate(), Ok(()));
+    builder.validate().expect("the defaults are valid");
 }
 
 #[test]

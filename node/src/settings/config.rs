@@ -1,5 +1,6 @@
 //! The configuration of a node, and its validation.
 
+use crate::errors::OpenError;
 use crate::startup::preflight::descriptors_needed;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_runtime::core::CoreConfig;
@@ -173,91 +174,23 @@ pub enum Durability {
     None,
 }
 
-/// An invalid value in a configuration.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// The node's id is 0.
-    #[error("node = 0: node ids start at 1")]
-    NodeZero,
-    /// A peer's id is 0.
-    #[error("peers: node ids start at 1, not 0")]
-    PeerZero,
-    /// No data directory is given.
-    #[error("data_dir is empty: specify a directory")]
-    DataDirEmpty,
-    /// The number of cores is out of range.
-    #[error("cores = {0}: must be from 1 to {max}", max = NodeConfig::CORES_MAX)]
-    Cores(u16),
-    /// The listen port is too high. The cores use consecutive ports, and the last core's port would exceed 65535.
-    #[error("listen = {listen}: the ports of {cores} cores would go beyond 65535")]
-    Ports {
-        /// The first core's address.
-        listen: SocketAddr,
-        /// The number of cores.
-        cores: u16,
-    },
-    /// The listen port is 0, although the node has several cores or has peers. With port 0, the operating system
-    /// chooses the port, so other nodes would not know where to connect.
-    #[error("listen = {0}: port 0 is allowed only with one core and no peers")]
-    PortZero(SocketAddr),
-    /// A count or a number of bytes is out of range.
-    #[error("{field} = {value}: must be from 1 to {max}")]
-    Range {
-        /// The name of the field.
-        field: &'static str,
-        /// The configured value.
-        value: usize,
-        /// The maximum allowed value.
-        max: usize,
-    },
-    /// A duration is out of range.
-    #[error("{field} = {value:?}: must be greater than zero and at most {max:?}", max = NodeConfig::DURATION_MAX)]
-    Duration {
-        /// The name of the field.
-        field: &'static str,
-        /// The configured value.
-        value: Duration,
-    },
-    /// A buffer is too small for a command of `entry_bytes_max` bytes.
-    #[error(
-        "{field} = {bytes}: at least {needed} is needed to hold the largest command (entry_bytes_max = \
-         {entry_bytes_max})"
-    )]
-    BelowEntry {
-        /// The name of the field.
-        field: &'static str,
-        /// The configured value in bytes.
-        bytes: usize,
-        /// The minimum allowed value in bytes.
-        needed: usize,
-        /// The maximum size of a command in bytes.
-        entry_bytes_max: usize,
-    },
-    /// The heartbeat interval is so long that followers would start elections although their leader is healthy.
-    #[error("heartbeat_interval = {interval:?}: must be at most half of election_timeout_min ({election:?})")]
-    Heartbeat {
-        /// The configured `heartbeat_interval`.
-        interval: Duration,
-        /// The configured `election_timeout_min`.
-        election: Duration,
-    },
-    /// A setting of the Raft protocol or of the write-ahead log is invalid.
-    #[error("{reason}")]
-    Invalid {
-        /// The name of the setting, its value and the allowed range.
-        reason: String,
-    },
+fn invalid(error: impl Display) -> OpenError {
+    OpenError::Config(error.to_string())
 }
 
-fn invalid(error: impl Display) -> ConfigError {
-    ConfigError::Invalid { reason: error.to_string() }
+/// Checks that a duration is greater than zero and at most [`NodeConfig::DURATION_MAX`].
+pub(crate) fn check_duration(field: &str, value: Duration) -> Result<(), OpenError> {
+    let max = NodeConfig::DURATION_MAX;
+    if value.is_zero() || value > max {
+        return Err(invalid(format!("{field} = {value:?}: must be greater than zero and at most {max:?}")));
+    }
+    Ok(())
 }
 
 /// Checks that each field's value is between 1 and the field's maximum.
-pub(crate) fn check_ranges(fields: &[(&'static str, usize, usize)]) -> Result<(), ConfigError> {
+pub(crate) fn check_ranges(fields: &[(&'static str, usize, usize)]) -> Result<(), OpenError> {
     match fields.iter().find(|(_, value, max)| !(1..=*max).contains(value)) {
-        Some(&(field, value, max)) => Err(ConfigError::Range { field, value, max }),
+        Some(&(field, value, max)) => Err(invalid(format!("{field} = {value}: must be from 1 to {max}"))),
         None => Ok(()),
     }
 }
@@ -350,7 +283,7 @@ impl NodeConfig {
     ///
     /// # Errors
     /// Returns the first invalid setting, with its name and the allowed range.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> Result<(), OpenError> {
         self.validate_identity()?;
         check_ranges(&[
             ("wal_depth", self.wal_depth, WalConfig::DEPTH_MAX),
@@ -373,9 +306,7 @@ impl NodeConfig {
             ("connect_timeout", self.connect_timeout),
             ("snapshot_timeout", self.snapshot_timeout),
         ] {
-            if value.is_zero() || value > Self::DURATION_MAX {
-                return Err(ConfigError::Duration { field, value });
-            }
+            check_duration(field, value)?;
         }
         self.wal(CoreId(0), false).check().map_err(invalid)?;
         for (field, bytes, overhead) in [
@@ -386,34 +317,39 @@ impl NodeConfig {
         ] {
             let needed = self.entry_bytes_max + overhead;
             if bytes < needed {
-                return Err(ConfigError::BelowEntry { field, bytes, needed, entry_bytes_max: self.entry_bytes_max });
+                return Err(invalid(format!(
+                    "{field} = {bytes}: at least {needed} is needed to hold the largest command (entry_bytes_max = {})",
+                    self.entry_bytes_max
+                )));
             }
         }
         if self.heartbeat_interval > self.election_timeout_min / 2 {
             let (interval, election) = (self.heartbeat_interval, self.election_timeout_min);
-            return Err(ConfigError::Heartbeat { interval, election });
+            return Err(invalid(format!(
+                "heartbeat_interval = {interval:?}: must be at most half of election_timeout_min ({election:?})"
+            )));
         }
         self.raft(Settings::default()).validate().map_err(invalid)
     }
 
-    fn validate_identity(&self) -> Result<(), ConfigError> {
+    fn validate_identity(&self) -> Result<(), OpenError> {
         if self.node.0 == 0 {
-            return Err(ConfigError::NodeZero);
+            return Err(invalid("node = 0: node ids start at 1"));
         }
         if self.peers.contains_key(&NodeId(0)) {
-            return Err(ConfigError::PeerZero);
+            return Err(invalid("peers: node ids start at 1, not 0"));
         }
         if self.data_dir.as_os_str().is_empty() {
-            return Err(ConfigError::DataDirEmpty);
+            return Err(invalid("data_dir is empty: specify a directory"));
         }
-        if self.cores == 0 || self.cores > Self::CORES_MAX {
-            return Err(ConfigError::Cores(self.cores));
+
+        let NodeConfig { listen, cores, .. } = *self;
+        check_ranges(&[("cores", cores.into(), Self::CORES_MAX.into())])?;
+        if listen.port() == 0 && (cores > 1 || self.other_nodes().next().is_some()) {
+            return Err(invalid(format!("listen = {listen}: port 0 is allowed only with one core and no peers")));
         }
-        if self.listen.port() == 0 && (self.cores > 1 || self.other_nodes().next().is_some()) {
-            return Err(ConfigError::PortZero(self.listen));
-        }
-        if address_of_core(self.listen, CoreId(self.cores - 1)).is_none() {
-            return Err(ConfigError::Ports { listen: self.listen, cores: self.cores });
+        if address_of_core(listen, CoreId(cores - 1)).is_none() {
+            return Err(invalid(format!("listen = {listen}: the ports of {cores} cores would go beyond 65535")));
         }
         Ok(())
     }
@@ -576,7 +512,8 @@ mod tests {
             let largest = core.raft.append_bytes_max.max(entry_bytes_max) + NodeConfig::SEND_OVERHEAD_BYTES;
             assert!(largest <= core.send_buffer_bytes_max && largest <= core.frame_bytes_max);
             let one_less = NodeConfig { send_buffer_bytes_max: send_buffer_bytes_max - 1, ..config };
-            assert!(matches!(one_less.validate(), Err(ConfigError::BelowEntry { .. })));
+            let error = one_less.validate().expect_err("the buffer is one byte too small").to_string();
+            assert!(error.starts_with("send_buffer_bytes_max") && error.contains("the largest command"), "{error}");
         }
     }
 }

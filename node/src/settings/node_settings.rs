@@ -1,7 +1,7 @@
 //! All settings of a node in one struct, and the configuration that follows from them for its cores.
 
 use crate::errors::OpenError;
-use crate::settings::config::{ConfigError, NodeConfig};
+use crate::settings::config::NodeConfig;
 use crate::settings::options::NodeOptions;
 use raftyard_raft::Settings;
 use raftyard_runtime::core::{CoreConfig, CoreLayout, Permits};
@@ -19,7 +19,7 @@ pub(crate) struct NodeSettings {
 }
 
 impl NodeSettings {
-    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
+    pub(crate) fn validate(&self) -> Result<(), OpenError> {
         self.config.validate()?;
         self.options.validate()
     }

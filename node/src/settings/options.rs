@@ -1,7 +1,7 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
-use crate::errors::{ConfigError, OpenError};
-use crate::settings::config::{check_ranges, saturating_usize};
+use crate::errors::OpenError;
+use crate::settings::config::{check_duration, check_ranges, saturating_usize};
 use crate::settings::{NodeConfig, Resolver};
 use crate::startup::wal_dirs::WalDirs;
 use crate::status::Trace;
@@ -189,15 +189,15 @@ impl NodeOptions {
     ///
     /// # Errors
     /// Returns the first invalid setting, with its name and the allowed range.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    pub fn validate(&self) -> Result<(), OpenError> {
         for (field, value) in [
             ("engine_stall_timeout", self.engine_stall_timeout),
             ("engine_open_timeout", Some(self.engine_open_timeout)),
             ("engine_close_timeout", Some(self.engine_close_timeout)),
             ("busy_poll", Some(self.busy_poll).filter(|period| !period.is_zero())),
         ] {
-            if let Some(value) = value.filter(|value| value.is_zero() || *value > NodeConfig::DURATION_MAX) {
-                return Err(ConfigError::Duration { field, value });
+            if let Some(value) = value {
+                check_duration(field, value)?;
             }
         }
         check_ranges(&[
@@ -232,7 +232,7 @@ mod tests {
     #[test]
     fn index_limit_must_be_at_least_one() {
         let validate = |bytes| NodeOptions { wal_index_bytes_max: Some(bytes), ..NodeOptions::default() }.validate();
-        assert_eq!((validate(1), validate(u64::MAX)), (Ok(()), Ok(())));
+        assert!(validate(1).is_ok() && validate(u64::MAX).is_ok());
         let error = validate(0).expect_err("0 is out of range").to_string();
         assert!(error.starts_with("wal_index_bytes_max = 0"), "{error}");
     }

@@ -1,7 +1,6 @@
 //! The error of a startup. The errors of the log, the driver and the checks of the host end here, so that their types stay
 //! out of the public API.
 
-use crate::settings::config::ConfigError;
 use crate::startup::preflight::PreflightError;
 use raftyard_raft::NodeId;
 use raftyard_runtime::cause::{Cause, io_cause};
@@ -14,9 +13,9 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
-    /// The configuration contains an invalid value.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
+    /// A setting is invalid. The text has its name, its value and the allowed range.
+    #[error("{0}")]
+    Config(String),
     /// Another node has locked the data directory.
     #[error("data_dir = {}: in use by another node; stop that node, or choose another directory", path.display())]
     InUse {

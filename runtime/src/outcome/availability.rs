@@ -1,12 +1,13 @@
 //! The reasons why a group cannot process a request of any kind.
 
+use std::fmt;
 use std::time::Duration;
 
 /// The reason why a group cannot process a request on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unavailable {
     /// A queue is full. Try again after the suggested delay.
-    #[error(transparent)]
+    #[error("{0}")]
     Overloaded(Overload),
     /// The group is not on this node. `GroupHandle::locate` may be able to tell you which nodes host the group.
     #[error("no such group on this node")]
@@ -23,15 +24,20 @@ pub enum Unavailable {
     Stopped,
 }
 
-/// A limit was reached, so the request was rejected and had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("overloaded: {limit} is full; try again in {retry_after:?}")]
+/// The details of an error's variant `Overloaded`. A limit was reached, so the request was rejected and had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overload {
     /// The limit that was reached.
     pub limit: Limit,
     /// The suggested delay before a retry, estimated from the core's current throughput. An earlier retry will probably
     /// be rejected again.
     pub retry_after: Duration,
+}
+
+impl fmt::Display for Overload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "overloaded: {} is full; try again in {:?}", self.limit, self.retry_after)
+    }
 }
 
 /// A limit that can cause a request to be rejected.

@@ -2,7 +2,7 @@
 
 use super::Unavailable;
 use crate::core::port::CoreId;
-use raftyard_raft::{GroupId, NodeId, ReplicaId, RestoreError};
+use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 
 /// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,14 +41,34 @@ pub enum CreateGroupError {
     /// The group id is 0. Group ids start at 1.
     #[error("group ids start at 1")]
     ZeroId,
-    /// The stored state of the group's state machine is inconsistent with the group's log.
-    #[error("group {group} can't be opened: {error}")]
+    /// The group's state machine is not at the position at which the group's log starts.
+    #[error(
+        "group {group} can't be opened: applied index {applied} is outside the log, which runs from index {expected} to \
+         index {expected}"
+    )]
     Machine {
         /// The group.
         group: GroupId,
-        /// The cause.
-        error: RestoreError,
+        /// The state machine's applied index.
+        applied: LogIndex,
+        /// The index at which the log starts. It is 0 unless the group is adopted.
+        expected: LogIndex,
     },
+    /// The state machine of a new replica already contains data. That data is not in the log, so the other members
+    /// would never receive it.
+    #[error(
+        "group {0} can't be opened: its state machine already contains data that the other members would not receive: \
+         export the data with `export_state`, empty the state machine, and pass the exported file to \
+         `Node::import_group`"
+    )]
+    NotEmpty(GroupId),
+    /// The node already has a replica or a state machine's data for this group id, but with different members or a
+    /// different initial state.
+    #[error(
+        "group {0} can't be opened: this node's replica or state machine already has data for this group id, but with \
+         different members or a different initial state; pass the same members, or remove that data first"
+    )]
+    OtherHistory(GroupId),
     /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
     /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(

@@ -37,7 +37,7 @@ pub enum NotProposed {
         leader: Option<NodeId>,
     },
     /// A queue or the memory for log entries is full. Try again after the suggested delay.
-    #[error(transparent)]
+    #[error("{0}")]
     Overloaded(Overload),
     /// The group is not on this node.
     #[error("no such group on this node")]

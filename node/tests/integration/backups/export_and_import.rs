@@ -2,7 +2,7 @@
 
 use crate::support::text::{Text, read, write};
 use raftyard::entries::LogIndex;
-use raftyard::errors::{BackupError, Cause, ControlError, CreateGroupError, RestoreError};
+use raftyard::errors::{BackupError, Cause, ControlError, CreateGroupError};
 use raftyard::machine::{ApplyThreads, SnapshotSink, SnapshotSource};
 use raftyard::requests::MemberChange;
 use raftyard::testing::TestCluster;
@@ -164,7 +164,7 @@ fn preexisting_data_is_rejected_unless_it_is_imported() {
     let (cluster, old) = (TestCluster::new(3), || Text(b"old".to_vec()));
     let engines = ApplyThreads::new(1, move |_| Ok(old()));
     for node in [cluster.open(NodeId(1), move |_| old()), cluster.open(NodeId(2), engines)] {
-        let rejected = Err(CreateGroupError::Machine { group: NEW, error: RestoreError::NotEmpty });
+        let rejected = Err(CreateGroupError::NotEmpty(NEW));
         assert_eq!(node.create_group(cluster.group_of_all(NEW)).wait(), rejected);
         assert_eq!(node.join_group(NEW, ReplicaId(4)).wait(), rejected);
     }

@@ -2,7 +2,7 @@
 
 use super::{config, dev_shm_is_tmpfs, open};
 use raftyard::NodeId;
-use raftyard::errors::{Cause, ConfigError, OpenError};
+use raftyard::errors::{Cause, OpenError};
 use raftyard::settings::NodeConfig;
 use raftyard_testkit::cluster::temp_dir;
 use raftyard_testkit::{free_address, skip};
@@ -102,6 +102,7 @@ fn out_of_range_setting_is_rejected() {
     let dir = temp_dir();
     for value in [0, usize::MAX] {
         let error = open(NodeConfig { mailbox_max: value, ..config(dir.path()) }).expect_err("no such mailbox");
-        assert!(matches!(error, OpenError::Config(ConfigError::Range { field: "mailbox_max", .. })), "{error}");
+        let expected = format!("mailbox_max = {value}: must be from 1 to");
+        assert!(matches!(&error, OpenError::Config(text) if text.starts_with(&expected)), "{error}");
     }
 }

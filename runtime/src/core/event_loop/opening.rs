@@ -191,7 +191,7 @@ impl Core {
         let error = if replica.identity() == identity || has_state && !replica.identity().is_known() {
             CreateGroupError::Exists(group)
         } else if has_state || replica.raft.leader().is_some() {
-            CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
+            CreateGroupError::OtherHistory(group)
         } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, row, identity, true) {
             // A snapshot that is being received belongs to the previous identity.
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);

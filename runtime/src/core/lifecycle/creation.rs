@@ -91,10 +91,9 @@ impl BulkCreation {
 fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, CreateGroupError> {
     match &opened.holds {
         Some(holds) if holds.position.index > LogIndex(0) => {
-            let (applied, base, last) = (holds.position.index, LogIndex(0), LogIndex(0));
-            Err(CreateGroupError::Machine { group, error: RestoreError::AppliedOutsideLog { applied, base, last } })
+            Err(CreateGroupError::Machine { group, applied: holds.position.index, expected: LogIndex(0) })
         }
-        _ if opened.preloaded => Err(CreateGroupError::Machine { group, error: RestoreError::NotEmpty }),
+        _ if opened.preloaded => Err(CreateGroupError::NotEmpty(group)),
         // The state machine is on disk, and empty.
         _ => Ok(OpenedMachine { holds: None, ..opened }),
     }
@@ -115,13 +114,12 @@ fn check_adoptable(
     match &opened.holds {
         // The members that a state machine has stored would take precedence over those of the new group.
         Some(holds) if holds.position == position && *holds.configuration != *members => {
-            Err(CreateGroupError::Machine { group, error: RestoreError::OtherHistory })
+            Err(CreateGroupError::OtherHistory(group))
         }
         Some(holds) if holds.position == position && holds.is_valid(Term::MAX) && position.term > Term(0) => Ok(opened),
         holds => {
             let applied = holds.as_ref().map_or(LogIndex(0), |holds| holds.position.index);
-            let error = RestoreError::AppliedOutsideLog { applied, base: position.index, last: position.index };
-            Err(CreateGroupError::Machine { group, error })
+            Err(CreateGroupError::Machine { group, applied, expected: position.index })
         }
     }
 }
