@@ -8,7 +8,6 @@ use crate::cores::CoreId;
 use crate::delivery::send_request;
 use crate::requests::CallReply;
 use crate::{Bytes, Node, NodeId};
-use raftyard_runtime::deadline::Deadline;
 use raftyard_runtime::request::Request;
 use std::time::Duration;
 
@@ -54,13 +53,6 @@ impl Node {
     /// checks the timeout once per heartbeat interval.
     pub fn call_within(&self, timeout: Duration, node: NodeId, data: impl Into<Bytes>) -> CallReply {
         self.send_call(node, data.into(), Some(timeout))
-    }
-
-    /// Sends a call on behalf of a request that has a deadline. This is not part of the supported API.
-    #[doc(hidden)]
-    pub fn call_until(&self, timeout: Duration, deadline: Deadline, node: NodeId, data: Bytes) -> CallReply {
-        let request = |reply| Request::call(node, data, Some(timeout), reply).with_deadline(deadline);
-        send_request(self.router().mailbox(CoreId(0)), request)
     }
 
     /// Returns the receiver of the calls that are sent to this node. While no receiver exists, the node rejects calls with

@@ -1,11 +1,10 @@
 //! Waits for a draining node to hand over its leaders. The cores make the transfers, and decide when they are complete.
 
+use crate::Node;
 use crate::delivery::blocking::block_on;
 use crate::errors::CoreLost;
 use crate::node::shutdown::{record_await, record_blocking_wait};
 use crate::settings::NodeConfig;
-use crate::{Node, Pending};
-use asyncband::oneshot;
 use futures_timer::Delay;
 use raftyard_runtime::request::Request;
 use raftyard_runtime::sync::lock;
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 const LOG_TARGET: &str = "raftyard::node";
 
 /// How long the shutdown of a draining node waits for the handover, unless the caller has chosen a timeout.
-const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of [`Node::hand_over`], which is false if the timeout has expired. Await it on any executor, or call
@@ -98,46 +97,6 @@ impl Node {
         Handover { completed: Box::pin(completed), expired: Delay::new(timeout) }
     }
 
-    /// Starts the handover that a shutdown must wait for, if any. This is not part of the supported API.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn due_handover(&self) -> Option<Handover> {
-        let timeout = match *self.lock_drain() {
-            Drain::Off => return None,
-            Drain::Service | Drain::Application => TIMEOUT_DEFAULT,
-            Drain::Handover { deadline } => deadline.checked_duration_since(Instant::now())?.min(TIMEOUT_DEFAULT),
-        };
-
-        Some(self.hand_over(timeout))
-    }
-
-    /// Like [`set_draining`](Node::set_draining), but never changes a drain that the application has started. This is
-    /// not part of the supported API.
-    #[doc(hidden)]
-    pub fn set_draining_for_service(&self, draining: bool) {
-        self.update_drain(|drain| match drain {
-            Drain::Application | Drain::Handover { .. } => drain,
-            Drain::Off | Drain::Service if draining => Drain::Service,
-            Drain::Off | Drain::Service => Drain::Off,
-        });
-    }
-
-    /// One poll of [`hand_over`](Node::hand_over), for a simulated clock. This is not part of the supported API.
-    #[doc(hidden)]
-    pub async fn is_handing_over(&self) -> bool {
-        for mailbox in self.mailboxes() {
-            // A posted request passes a full mailbox. A core that has stopped drops it, and leads nothing.
-            let (reply, receiver) = oneshot::channel();
-            drop(mailbox.post(Request::IsHandingOver { reply }));
-
-            if Pending::sent(receiver, || false).await {
-                return true;
-            }
-        }
-
-        false
-    }
-
     /// Notifies the cores under the lock, so that they all see concurrent changes in the same order.
     pub(crate) fn update_drain(&self, update: impl FnOnce(Drain) -> Drain) {
         let mut drain = self.lock_drain();
@@ -147,7 +106,7 @@ impl Node {
         self.notify_cores(|| Request::Drain { draining });
     }
 
-    fn lock_drain(&self) -> MutexGuard<'_, Drain> {
+    pub(crate) fn lock_drain(&self) -> MutexGuard<'_, Drain> {
         lock(&self.drain)
     }
 }

@@ -79,8 +79,8 @@ pub struct Node {
     /// Maximum time that a shutdown waits. It is `None` if the node has no engines.
     close_timeout: Option<Duration>,
     /// Whether the node has ever lost log records.
-    forgetful: bool,
-    io_driver: Option<IoDriver>,
+    pub(crate) forgetful: bool,
+    pub(crate) io_driver: Option<IoDriver>,
     pub(crate) service: Option<Box<dyn Service>>,
     /// Shared with the [detached](Node::detached) nodes.
     pub(crate) drain: Arc<Mutex<Drain>>,
@@ -129,16 +129,13 @@ impl Node {
 
     /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
-        let mut node = Node::from_mailboxes(node, router);
+        let mut node = Node::without_cores(node, router);
         node.cores.push(core);
         node
     }
 
-    /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
-    /// simulator and the background tasks of `raftyard-cluster` use it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {
+    /// Creates a node that owns no threads and no data directory.
+    pub(crate) fn without_cores(node: NodeId, router: Arc<Cores>) -> Node {
         Node {
             cores: Vec::new(),
             router,
@@ -150,24 +147,6 @@ impl Node {
             service: None,
             drain: Arc::default(),
         }
-    }
-
-    /// Returns a node that sends requests to this node, as [`from_mailboxes`](Node::from_mailboxes) does.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn detached(&self) -> Node {
-        let mut detached = Node::from_mailboxes(self.node, Arc::clone(&self.router));
-        detached.io_driver = self.io_driver;
-        detached.drain = Arc::clone(&self.drain);
-        detached.with_lost_records(self.forgetful)
-    }
-
-    /// Sets the result of [`has_lost_records`](Node::has_lost_records) for a node that owns no threads.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_lost_records(mut self, has_lost_records: bool) -> Node {
-        self.forgetful = has_lost_records;
-        self
     }
 
     pub(crate) const fn router(&self) -> &Arc<Cores> {
@@ -452,22 +431,9 @@ impl Node {
         self.query_statuses(StatusFilter::Unhealthy)
     }
 
-    /// Returns the groups with a learner, or with a replica that lacks committed entries. This is not part of the
-    /// supported API.
-    #[doc(hidden)]
-    pub fn trailing_groups(&self) -> Statuses {
-        self.query_statuses(StatusFilter::Trailing)
-    }
-
     /// Returns each core's pending work and its busiest groups.
     pub fn load(&self) -> Statuses<CoreStatus> {
         Statuses::query(self.mailboxes(), |reply| Request::Load { reply })
-    }
-
-    /// Returns for each core whether its log records the removal of a replica. This is not part of the supported API.
-    #[doc(hidden)]
-    pub fn has_removals(&self) -> Statuses<bool> {
-        Statuses::query(self.mailboxes(), |reply| Request::HasRemovals { reply })
     }
 
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
@@ -481,13 +447,6 @@ impl Node {
     pub fn limit_snapshots(&self, bytes_per_second: u64) {
         let bytes_per_second = bytes_per_second.div_ceil(self.cores().into()).max(1);
         self.notify_cores(|| Request::LimitSnapshots { bytes_per_second });
-    }
-
-    /// Limits the snapshot bandwidth of each core, unless the application's limit is lower. This is not part of the
-    /// supported API.
-    #[doc(hidden)]
-    pub fn pace_snapshots_for_service(&self, bytes_per_second: u64) {
-        self.notify_cores(|| Request::PaceSnapshots { bytes_per_second });
     }
 
     /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Its shutdown waits up
@@ -565,7 +524,7 @@ impl Node {
         self.router.events().subscribe()
     }
 
-    fn query_statuses(&self, only: StatusFilter) -> Statuses {
+    pub(crate) fn query_statuses(&self, only: StatusFilter) -> Statuses {
         Statuses::of_groups(self.router(), only)
     }
 
