@@ -3,7 +3,7 @@
 use crate::case::Case;
 use crate::options::Options;
 use crate::sample::{ELSEWHERE_MAX, Sample, median};
-use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::value::thousands;
 use serde::Serialize;
 use std::fmt;
 

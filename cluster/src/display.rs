@@ -1,6 +1,7 @@
 //! Formats values for operators.
 
 use raftyard_node::NodeId;
+use raftyard_node::notation::thousands;
 use std::time::Duration;
 
 /// Maximum number of a key's bytes that a list or a sentence shows.
@@ -20,14 +21,7 @@ pub(crate) fn named_nodes(nodes: &[NodeId]) -> String {
 
 /// Returns "1 node" or "2,000 nodes".
 pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{} {noun}{}", number(count as u64), if count == 1 { "" } else { "s" })
-}
-
-pub(crate) fn number(value: u64) -> String {
-    match value {
-        0..1000 => value.to_string(),
-        _ => format!("{},{:03}", number(value / 1000), value % 1000),
-    }
+    format!("{} {noun}{}", thousands(count as u64), if count == 1 { "" } else { "s" })
 }
 
 pub(crate) fn duration(time: Duration) -> String {

@@ -1,4 +1,5 @@
-//! The notation of values in flags, files, options and an operator's commands. This is not part of the supported API.
+//! The notation of values in flags, files, options and an operator's commands, and in their output. This is not part
+//! of the supported API.
 //!
 //! Crates that parse sizes read `mb` as a million bytes, or read both `m` and `mb` as 2^20 bytes. Redis distinguishes the
 //! two units, so this module has its own parser of numbers with units.
@@ -43,6 +44,35 @@ pub fn boolean(text: &str) -> Option<bool> {
         "true" | "yes" | "on" | "1" => Some(true),
         "false" | "no" | "off" | "0" => Some(false),
         _ => None,
+    }
+}
+
+/// Formats a number with thousands separators.
+pub fn thousands(value: u64) -> String {
+    match value {
+        0..1000 => value.to_string(),
+        _ => format!("{},{:03}", thousands(value / 1000), value % 1000),
+    }
+}
+
+/// Formats a measured value with three digits, or as a whole number if it needs more digits.
+pub fn figure(value: f64) -> String {
+    match value {
+        0.0 => "0".to_owned(),
+        ..9.995 => format!("{value:.2}"),
+        9.995..99.95 => format!("{value:.1}"),
+        _ => thousands(value.round() as u64),
+    }
+}
+
+/// Formats a size with a binary unit.
+pub fn size(bytes: u64) -> String {
+    match bytes.max(1).ilog(1024) {
+        0 => format!("{bytes} B"),
+        power => {
+            let unit = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"][power as usize - 1];
+            format!("{} {unit}", figure(bytes as f64 / 1024_u64.pow(power) as f64))
+        }
     }
 }
 
@@ -143,5 +173,26 @@ mod tests {
         for list in ["a,b", " a , b ,", "'a,b'", "\"a\", \"b\"", "a\r\nb\r\n"] {
             assert_eq!(Vec::from_iter(entries(list)), ["a", "b"], "{list}");
         }
+    }
+
+    #[test]
+    fn figures_have_three_digits() {
+        assert_eq!([0.0, 1.234, 9.999, 99.99, 1234.5].map(figure), ["0", "1.23", "10.0", "100", "1,235"]);
+    }
+
+    #[test]
+    fn thousands_are_separated_by_commas() {
+        for (value, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
+            assert_eq!(thousands(value), text);
+        }
+        assert_eq!(thousands(u64::MAX), "18,446,744,073,709,551,615");
+    }
+
+    #[test]
+    fn sizes_have_three_digits_and_a_binary_unit() {
+        assert_eq!(
+            [0, 1023, 1536, 100 << 20, u64::MAX].map(size),
+            ["0 B", "1023 B", "1.50 KiB", "100 MiB", "16.0 EiB"]
+        );
     }
 }

@@ -1,12 +1,13 @@
 //! The commands for backups and restores.
 
 use super::reply::Reply;
-use super::report::{Table, job_progress, size};
+use super::report::{Table, job_progress};
 use crate::audit::logged;
 use crate::backup::{Backup, ClusterClient, JobKind, JobStatus, remote};
 use crate::cluster::Cluster;
 use crate::tasks::{Progress, Task};
 use futures_lite::FutureExt;
+use raftyard_node::notation::size;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,12 +6,12 @@ pub use super::proof::proof;
 pub use crate::tasks::Progress;
 
 use super::reply::Reply;
-use super::report::size;
 use super::{BODY_BYTES_MAX, COMMAND_BYTES_MAX, backups, polls, syntax};
 use crate::backup::served::{Download, Upload};
 use crate::backup::{BackupError, Earlier};
 use crate::tasks::{Poll, Update};
 use bytes::Bytes;
+use raftyard_node::notation::size;
 use std::io;
 use std::path::Path;
 use std::time::Duration;

@@ -2,12 +2,13 @@
 
 use super::privacy::{self, HIDDEN};
 use crate::catalog::NodeState;
-use crate::display::{counted, ids, number, printable, quoted_key};
+use crate::display::{counted, ids, printable, quoted_key};
 use crate::job_status::JobStatus;
 use crate::quarantine::QuarantinedReplica;
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::status::{ClusterStatus, NodeStatus, PartitionStatus};
 use raftyard_node::NodeId;
+use raftyard_node::notation::{size, thousands};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -245,17 +246,10 @@ pub(super) fn job_progress(job: &JobStatus) -> String {
         return "preparing".to_owned();
     }
 
-    let done = number(job.partitions_done as u64);
+    let done = thousands(job.partitions_done as u64);
     format!("{done} of {}, {} of {}", counted(job.partitions, "partition"), size(job.bytes_done), size(job.bytes))
 }
 
 pub(super) fn progress(operation: &OperationStatus) -> Option<String> {
     (operation.bytes > 0).then(|| format!("{} of {}", size(operation.bytes_done), size(operation.bytes)))
-}
-
-pub(super) fn size(bytes: u64) -> String {
-    match (bytes.max(1).ilog2() / 10).min(4) as usize {
-        0 => format!("{bytes} B"),
-        unit => format!("{:.1} {}iB", bytes as f64 / (1u64 << (10 * unit)) as f64, ["K", "M", "G", "T"][unit - 1]),
-    }
 }

@@ -4,7 +4,7 @@ use super::sample::HISTORY_MAX;
 use super::status::{HistoryPoint, Status};
 use super::tables::{Section, facts, sections};
 use raftyard_terminal::html::escape;
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::value::figure;
 use std::fmt::{self, Formatter};
 
 pub(super) const STYLE: &str = include_str!("page/page.css");

@@ -3,8 +3,8 @@
 use super::status::{CoreRow, Groups, Stage, Status, Traffic, printable};
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::GroupId;
-use raftyard_terminal::numbers::{bytes, figure, thousands};
 use raftyard_terminal::table::write_columns;
+use raftyard_terminal::value::{figure, size, thousands};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -92,11 +92,11 @@ pub(super) fn facts(status: &Status) -> Vec<String> {
     }
     if let Some(memory) = &status.memory {
         let limit =
-            if memory.limit_bytes > 0 { format!(" (limit {})", bytes(memory.limit_bytes)) } else { String::new() };
-        facts.push(format!("{} in {} of memory{limit}", count(memory.keys, "key"), bytes(memory.used_bytes)));
+            if memory.limit_bytes > 0 { format!(" (limit {})", size(memory.limit_bytes)) } else { String::new() };
+        facts.push(format!("{} in {} of memory{limit}", count(memory.keys, "key"), size(memory.used_bytes)));
     }
     if let Some(space) = &status.filesystem {
-        facts.push(format!("{} of {} free", bytes(space.available_bytes), bytes(space.size_bytes)));
+        facts.push(format!("{} of {} free", size(space.available_bytes), size(space.size_bytes)));
     }
     facts
 }
@@ -188,15 +188,7 @@ fn disks(status: &Status) -> Section {
             _ => "ok",
         };
         let [rate, p50, p99] = traffic(&row.disk_writes);
-        [
-            row.core.to_string(),
-            state.to_owned(),
-            bytes(row.log_bytes),
-            bytes(row.bytes_per_second as u64),
-            rate,
-            p50,
-            p99,
-        ]
+        [row.core.to_string(), state.to_owned(), size(row.log_bytes), size(row.bytes_per_second as u64), rate, p50, p99]
     });
     Section::new("Disk", ["core", "state", "log size", "appended/s", "writes/s", "p50 ms", "p99 ms"], rows)
         .failing(status.cores.iter().map(|row| row.log_failure.is_some() || row.disk_full))
@@ -211,7 +203,7 @@ fn unhealthy(status: &Status) -> Section {
 
 fn busiest(status: &Status) -> Section {
     let rows = status.busiest.iter().map(|row| {
-        (row.group, [group(row.group), slots(row.slots), row.core.to_string(), bytes(row.bytes), figure(row.apply_ms)])
+        (row.group, [group(row.group), slots(row.slots), row.core.to_string(), size(row.bytes), figure(row.apply_ms)])
     });
     by_generation(
         status,

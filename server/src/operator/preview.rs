@@ -3,8 +3,8 @@
 use crate::membership::capacity::NodeMemory;
 use crate::membership::protocol::{NodePreview, Preview};
 use crate::membership::topology::NodeState;
-use raftyard_terminal::numbers::bytes;
 use raftyard_terminal::table::Table;
+use raftyard_terminal::value::size;
 
 /// The last line of every dry run.
 pub(super) const NOTHING_CHANGED: &str = "dry run: nothing was changed\n";
@@ -45,11 +45,7 @@ fn state(node: &NodePreview) -> &'static str {
 
 fn memory(node: &NodeMemory) -> [String; 3] {
     let share = node.peak_percent().map(|percent| format!(" ({percent}%)")).unwrap_or_default();
-    [
-        change([node.before, node.after].map(bytes)),
-        bytes(node.peak) + &share,
-        node.limit.map_or("none".to_owned(), bytes),
-    ]
+    [change([node.before, node.after].map(size)), size(node.peak) + &share, node.limit.map_or("none".to_owned(), size)]
 }
 
 fn change<T: PartialEq + std::fmt::Display>([before, after]: [T; 2]) -> String {

@@ -8,7 +8,7 @@ use super::load::Plan;
 use super::report::ratio;
 use super::usage::cpu_time;
 use raftyard_terminal::memory::resident_bytes;
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::value::figure;
 use serde::{Deserialize, Serialize};
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -12,7 +12,6 @@ pub mod html;
 pub mod interrupt;
 pub mod log_writer;
 pub mod memory;
-pub mod numbers;
 pub mod password;
 pub mod path;
 pub mod progress;

@@ -44,7 +44,7 @@ pub fn write_columns<'a>(f: &mut fmt::Formatter<'_>, lines: impl Iterator<Item =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::numbers::thousands;
+    use crate::value::thousands;
 
     #[test]
     fn columns_are_as_wide_as_they_need_to_be() {

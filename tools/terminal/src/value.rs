@@ -1,6 +1,6 @@
-//! The notation of values, which is the same in flags, variables and files, and for all commands.
+//! The notation of values, which is the same in the flags, variables, files and output of all commands.
 
-pub use raftyard_node::notation::{Unit, bare, boolean, entries};
+pub use raftyard_node::notation::{Unit, bare, boolean, entries, figure, size, thousands};
 
 /// Completes an address that is a URL, only a port on this host, or only a host. The caller validates the result.
 pub fn host_and_port(text: &str, default_port: u16) -> String {

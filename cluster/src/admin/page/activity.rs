@@ -3,9 +3,10 @@
 use super::html::{Text, Tone, badge, bar, write_remainder};
 use crate::admin::report;
 use crate::catalog::CATALOG;
-use crate::display::{counted, duration, named_nodes, number};
+use crate::display::{counted, duration, named_nodes};
 use crate::scheduler::{OperationState, OperationStatus};
 use crate::status::ClusterStatus;
+use raftyard_node::notation::thousands;
 use std::fmt::{self, Formatter};
 
 /// Maximum number of jobs, and of running operations.
@@ -54,7 +55,7 @@ fn write_waiting(f: &mut Formatter<'_>, status: &ClusterStatus, state: Operation
     let Some(first) = waiting.min_by_key(|operation| operation.reason) else { return Ok(()) };
 
     let tone = if state == OperationState::Queued { Tone::Info } else { Tone::Warning };
-    let count = badge(tone, number(status.operation_count(state) as u64));
+    let count = badge(tone, thousands(status.operation_count(state) as u64));
     writeln!(f, "<li><span>{count} {}</span><small>most urgent: {}</small>", state.description(), first.reason)
 }
 

@@ -1,7 +1,7 @@
 //! The elements that all sections of the page use.
 
-use crate::display::number;
 use crate::status::ProblemKind;
+use raftyard_node::notation::thousands;
 use std::fmt::{self, Display, Formatter, Write};
 
 /// Escapes a text for an element or for an attribute in double quotes, and limits its length.
@@ -98,6 +98,6 @@ pub(super) fn write_table<const N: usize>(
 pub(super) fn write_remainder(f: &mut Formatter<'_>, count: usize, shown_max: usize) -> fmt::Result {
     match count.saturating_sub(shown_max) {
         0 => Ok(()),
-        hidden => write!(f, r#"<p class="note">{} more not shown.</p>"#, number(hidden as u64)),
+        hidden => write!(f, r#"<p class="note">{} more not shown.</p>"#, thousands(hidden as u64)),
     }
 }

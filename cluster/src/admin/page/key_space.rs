@@ -4,10 +4,10 @@
 use super::html::{Text, Tone, percent};
 use super::partitions;
 use crate::admin::privacy::first_key;
-use crate::admin::report::size;
 use crate::catalog::Usage;
-use crate::display::{counted, number, quoted_key};
+use crate::display::{counted, quoted_key};
 use crate::status::{PartitionStatus, ProblemKind};
+use raftyard_node::notation::{size, thousands};
 use std::fmt::{self, Formatter};
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ pub(super) fn write(
     f.write_str(r#"<section id="keys"><h2>Key space</h2><div class="card">"#)?;
     write_caption(f, all.len(), &window, per_column)?;
     write!(f, r#"<div class="chart"><div class="scale"><p>Size <small>up to {}</small>"#, size(scale.bytes))?;
-    write!(f, r#"<p>Load <small>up to {}/s</small><p>State</div><div class="columns">"#, number(scale.load))?;
+    write!(f, r#"<p>Load <small>up to {}/s</small><p>State</div><div class="columns">"#, thousands(scale.load))?;
 
     for start in window.clone().step_by(per_column) {
         let positions = start..window.end.min(start + per_column);
@@ -55,7 +55,7 @@ pub(super) fn write(
 fn write_caption(f: &mut Formatter<'_>, total: usize, window: &Range<usize>, per_column: usize) -> fmt::Result {
     f.write_str(r#"<div class="caption"><p>"#)?;
     if window.len() < total {
-        write!(f, r#"<a href="?#keys">Show all</a> · {} of "#, number(window.len() as u64))?;
+        write!(f, r#"<a href="?#keys">Show all</a> · {} of "#, thousands(window.len() as u64))?;
     }
 
     write!(f, "{} in key order.", counted(total, "partition"))?;
@@ -87,7 +87,7 @@ fn write_column(
         _ => counted(partitions.len(), "partition"),
     };
     let from = first_key(&partitions[0]).map(|key| format!(" from {}", quoted_key(key))).unwrap_or_default();
-    let title = format!("{name}{from}: {}, {}/s, {state}", size(bytes), number(load));
+    let title = format!("{name}{from}: {}, {}/s, {state}", size(bytes), thousands(load));
 
     let Range { start, end } = positions;
     let mark = if is_found { " found" } else { "" };

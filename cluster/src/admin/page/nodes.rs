@@ -1,10 +1,11 @@
 //! A card for each node, grouped by zone.
 
 use super::html::{Text, Tone, badge, bar};
-use crate::admin::report::{self, size};
-use crate::display::{duration, number};
+use crate::admin::report;
+use crate::display::duration;
 use crate::status::{ClusterStatus, NodeStatus};
 use raftyard_node::NodeId;
+use raftyard_node::notation::{size, thousands};
 use std::collections::BTreeMap;
 use std::fmt::{self, Formatter};
 
@@ -50,15 +51,15 @@ fn write_card(
     let health = badge(tone, report::health(status, node) + &since);
 
     let mut badges = roles(status, node);
-    badges.extend(quarantined.map(|count| badge(Tone::Warning, number(count) + " quarantined")));
+    badges.extend(quarantined.map(|count| badge(Tone::Warning, thousands(count) + " quarantined")));
 
     write!(f, r#"<article id="node-{id}" class="card {tone}"><h4>Node {id} {health}</h4>"#)?;
     write!(f, "<p><code>{}</code> {}</p>", Text::name(&node.address()), badges.join(" "))?;
 
-    let replicas = number(node.replicas as u64);
-    let leaders = number(node.leaders as u64);
+    let replicas = thousands(node.replicas as u64);
+    let leaders = thousands(node.leaders as u64);
     write!(f, "<dl><dt>Replicas<dd>{replicas}<dt>Leaders<dd>{leaders}")?;
-    write!(f, "<dt>Data<dd>{}<dt>Load<dd>{}/s</dl>", size(node.usage.bytes), number(node.usage.load))?;
+    write!(f, "<dt>Data<dd>{}<dt>Load<dd>{}/s</dl>", size(node.usage.bytes), thousands(node.usage.load))?;
 
     write_space(f, status, node)?;
     writeln!(f, "<p>{}</p></article>", Text::name(&versions(node)))

@@ -1,11 +1,11 @@
 //! The tables of partitions and of quarantined replicas, and the result of a search.
 
 use super::html::{Text, Tone, badge, write_remainder, write_table};
-use crate::admin::report::{self, size};
-use crate::display::number;
+use crate::admin::report;
 use crate::scheduler::OperationState;
 use crate::status::{ClusterStatus, PartitionStatus, ProblemKind};
 use raftyard_node::Member;
+use raftyard_node::notation::{size, thousands};
 use std::cmp::Reverse;
 use std::fmt::{self, Formatter};
 
@@ -91,7 +91,7 @@ fn row(partition: &PartitionStatus) -> [String; 6] {
         partition.descriptor.group.to_string(),
         format!("<code>{}</code>", Text::sentence(&report::first_key(partition))),
         partition.usage.map(|usage| size(usage.bytes)).unwrap_or_default(),
-        number(partition.current_load) + "/s",
+        thousands(partition.current_load) + "/s",
         members.into_iter().map(|member| replica(partition, member)).collect::<Vec<_>>().join(" "),
         state(partition),
     ]

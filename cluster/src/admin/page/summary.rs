@@ -1,9 +1,10 @@
 //! The cluster's state, its totals and its problems.
 
 use super::html::{Text, Tone, badge, write_remainder};
-use crate::admin::report::{self, size};
-use crate::display::{counted, duration, ids, number};
+use crate::admin::report;
+use crate::display::{counted, duration, ids};
 use crate::status::{ClusterProblem, ClusterStatus, ProblemKind};
+use raftyard_node::notation::{size, thousands};
 use std::fmt::{self, Formatter};
 
 /// Maximum number of problems of one kind. Many dead nodes must not hide the less serious problems.
@@ -71,13 +72,17 @@ fn write_usage(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {
     let stored = status.nodes.iter().map(|node| node.usage.bytes).fold(0, u64::saturating_add);
 
     write_total(f, "Data", &size(bytes), &format!("{} in all replicas", size(stored)))?;
-    write_total(f, "Load", &number(load), "requests per second")
+    write_total(f, "Load", &thousands(load), "requests per second")
 }
 
 /// The value has the colour `tone` unless it is complete.
 fn share(part: usize, whole: usize, tone: Tone) -> String {
     let tone = if part == whole { Tone::Good } else { tone };
-    format!(r#"<strong class="{tone}">{}</strong> <small>of {}</small>"#, number(part as u64), number(whole as u64))
+    format!(
+        r#"<strong class="{tone}">{}</strong> <small>of {}</small>"#,
+        thousands(part as u64),
+        thousands(whole as u64)
+    )
 }
 
 fn write_total(f: &mut Formatter<'_>, name: &str, value_html: &str, note: &str) -> fmt::Result {

@@ -5,7 +5,7 @@ use crate::membership::previous_release::FORCE_HINT;
 use crate::membership::topology::{Id, NodeState, Topology};
 use crate::memory::UNLIMITED;
 use crate::slots::{SLOTS, Slots};
-use raftyard_terminal::numbers::bytes;
+use raftyard_terminal::value::size;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -116,9 +116,9 @@ impl Forecast {
         Some(format!(
             "not enough memory: node {id} would need {}{when}, which is {}% of its maxmemory of {}{all}; raise \
              maxmemory, delete keys, or use more nodes or groups",
-            bytes(node.peak),
+            size(node.peak),
             node.peak_percent()?,
-            bytes(node.limit?)
+            size(node.limit?)
         ))
     }
 

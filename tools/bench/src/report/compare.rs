@@ -5,7 +5,7 @@ use super::sections::{Row, cell, row};
 use super::{Report, ratio};
 use crate::baseline::spread_percent;
 use crate::stages::STAGES;
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::value::figure;
 
 /// Extracts one figure from a run, if the run has it.
 type Figure = fn(&Report) -> Option<f64>;

@@ -1,7 +1,7 @@
 //! The configuration of a run, as data and as text.
 
 use crate::options::{Arrivals, BenchArgs, PathArg};
-use raftyard_terminal::numbers::thousands;
+use raftyard_terminal::value::thousands;
 use serde::{Deserialize, Serialize};
 
 /// The requested settings, and the CPU placement that the run used.

@@ -3,7 +3,7 @@
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
 use crate::long_run::{MIB, Period};
-use raftyard_terminal::numbers::{figure, thousands};
+use raftyard_terminal::value::{figure, thousands};
 
 /// Maximum number of periods in the table. The JSON report and the charts contain all periods.
 const ROWS_MAX: usize = 30;

@@ -9,7 +9,7 @@ use crate::long_run::{MIB, Period};
 use crate::stages::{STAGES, Stage};
 use crate::sweep::Step;
 use raftyard_terminal::html::escape;
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::value::figure;
 
 const HEAD: &str = "<!doctype html>\n<html lang='en'><head><meta charset='utf-8'>\
     <meta name='viewport' content='width=device-width, initial-scale=1'>\

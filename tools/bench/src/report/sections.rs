@@ -5,7 +5,7 @@ use crate::baseline::{Pair, Probes, TOLERANCE_PERCENT};
 use crate::histogram::Latency;
 use crate::options::DurabilityArg;
 use crate::stages::STAGES;
-use raftyard_terminal::numbers::{figure, thousands};
+use raftyard_terminal::value::{figure, thousands};
 
 /// At this CPU steal percentage or above, the p99 may reflect the hypervisor rather than Raftyard.
 const STEAL_PERCENT_MAX: f64 = 1.0;

@@ -6,7 +6,7 @@
 use super::compare::letter;
 use super::sections::{Row, row};
 use super::{Comparison, Report};
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::value::figure;
 
 /// Width of a column of numbers, without the space before it.
 const WIDTH: usize = 10;

@@ -9,9 +9,9 @@ use raftyard_storage::format::segment::BatchPlace;
 use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::StoreId;
 use raftyard_storage::wal::tools::{GroupSummary, Inspection, SegmentState, SegmentSummary, inspect};
-use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
+use raftyard_terminal::value::thousands;
 use serde_json::{Value, json};
 use std::fmt::Write;
 
