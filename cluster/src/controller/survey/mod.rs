@@ -12,7 +12,7 @@ use super::integrity::list_doubts;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
 use crate::catalog::{Head, Versions};
-use crate::codec::{decode, encode};
+use crate::codec::{Tagged, decode, encode};
 use crate::config::FRESH_FOR;
 use crate::context::NodeContext;
 use crate::controller::lag::LagSample;
@@ -58,7 +58,8 @@ pub(crate) struct Survey {
     pub(crate) reports: BTreeMap<NodeId, NodeReport>,
 }
 
-/// What a node reports about itself. The order of the fields is part of the wire format.
+/// What a node reports about itself. The order of the fields is part of the wire format, so new fields belong
+/// in [`ReportFields`].
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
     pub(crate) release: String,
@@ -73,7 +74,15 @@ pub(crate) struct NodeReport {
     /// The learners that have their data.
     pub(crate) installed: Vec<GroupId>,
     pub(crate) jobs: Vec<JobStatus>,
+    /// They travel at the end of the [`Extension`].
+    #[serde(skip)]
+    pub(crate) fields: ReportFields,
 }
+
+/// The tagged fields of a [`NodeReport`]. A field has its default value if the sender's release lacks the field.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ReportFields {}
 
 /// The voters that run, but are behind in their logs or in applying them.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -105,6 +114,7 @@ struct Extension {
     lagging: LaggingVoters,
     report: Option<NodeReport>,
     loads: Vec<(GroupId, u64)>,
+    report_fields: Tagged<ReportFields>,
 }
 
 /// All pages of one node.
@@ -225,9 +235,9 @@ async fn ask_for_led(network: &Network, node: NodeId) -> Led {
             return led;
         };
 
-        let Extension { unsplittable, lagging, report, loads } = extension;
+        let Extension { unsplittable, lagging, report, loads, report_fields: Tagged(fields) } = extension;
         led.loads.extend(loads.into_iter().map(|(group, load)| ((group, node), load)));
-        led.report = led.report.or(report);
+        led.report = led.report.or(report.map(|report| NodeReport { fields, ..report }));
         led.rows.extend(rows);
         led.unsplittable.extend(unsplittable);
         led.lagging.extend(&lagging);
@@ -269,8 +279,11 @@ pub(super) async fn list_led(
     let loads = rows.iter().map(|(group, _)| (*group, local.activities().get(*group).load));
     let loads = loads.filter(|(_, load)| *load > 0).collect();
 
+    let mut report = is_first.then(report);
+    let fields = report.as_mut().map(|report| std::mem::take(&mut report.fields)).unwrap_or_default();
+
     let page: Page = (rows, led.peek().is_some());
-    let extension = Extension { unsplittable, lagging, report: is_first.then(report), loads };
+    let extension = Extension { unsplittable, lagging, report, loads, report_fields: Tagged(fields) };
     Some(encode(&(page, extension)))
 }
 
@@ -299,4 +312,27 @@ async fn find_lagging(context: &NodeContext, node: &Node, bytes_max: usize) -> O
 
     let replicas = take_message(bytes_max, || behind.pop()).into_iter().collect();
     Some(LaggingVoters { replicas, nodes: behind.into_iter().map(|(_, node)| node).collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::decode_extended;
+
+    /// The extension of release 0.1.5.
+    type Released = (Vec<GroupId>, LaggingVoters, Option<NodeReport>, Vec<(GroupId, u64)>);
+
+    #[test]
+    fn a_reply_is_compatible_with_the_previous_release_in_both_directions() {
+        let report = || Some(NodeReport::default());
+        let loads = vec![(GroupId(2), 7)];
+
+        let released: Released = (Vec::new(), LaggingVoters::default(), report(), loads.clone());
+        let (_, received): (Page, Extension) = decode(&encode(&(Page::default(), released))).unwrap();
+        assert_eq!((received.report.is_some(), &received.loads), (true, &loads));
+
+        let reply = encode(&(Page::default(), received));
+        let (_, _, report, received) = decode_extended::<Page, Released>(&reply).unwrap().1.unwrap();
+        assert_eq!((report.is_some(), received), (true, loads));
+    }
 }

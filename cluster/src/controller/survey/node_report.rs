@@ -1,6 +1,6 @@
 //! Describes this node in its reply to a survey. The description needs neither the catalog's leader nor the store.
 
-use super::NodeReport;
+use super::{NodeReport, ReportFields};
 use crate::catalog::Entry;
 use crate::controller::client::CatalogClient;
 use crate::controller::watchdog::Watchdog;
@@ -53,6 +53,7 @@ impl NodeReporter {
             receiving: self.local.received_bytes().into_iter().take(LISTED_MAX).collect(),
             installed: self.learners_with_data(),
             jobs: (self.list_jobs)().into_iter().take(LISTED_MAX).collect(),
+            fields: ReportFields {},
         }
     }
 
