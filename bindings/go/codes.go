@@ -101,5 +101,55 @@ const (
 	ErrRequestIDReused Code = C.RAFTYARD_REQUEST_ID_REUSED
 )
 
+var codeNames = map[Code]string{
+	ErrExists:             "exists",
+	ErrNotLeader:          "not leader",
+	ErrNoLeader:           "no leader",
+	ErrLeaderChanged:      "leader changed",
+	ErrNotReady:           "not ready",
+	ErrInProgress:         "in progress",
+	ErrOverloaded:         "overloaded",
+	ErrTimedOut:           "timed out",
+	ErrInterrupted:        "interrupted",
+	ErrUnreachable:        "unreachable",
+	ErrUnknownNode:        "unknown node",
+	ErrTooLarge:           "too large",
+	ErrInvalidArgument:    "invalid argument",
+	ErrInvalidOption:      "invalid option",
+	ErrConflict:           "conflict",
+	ErrUnsupported:        "unsupported",
+	ErrCompacted:          "compacted",
+	ErrNoSuchGroup:        "no such group",
+	ErrReplicaStopped:     "replica stopped",
+	ErrNotReopened:        "not reopened",
+	ErrRemovalDelayed:     "removal delayed",
+	ErrMachineFailed:      "machine failed",
+	ErrMachineMismatch:    "machine mismatch",
+	ErrEngineTimedOut:     "engine timed out",
+	ErrDiskFull:           "disk full",
+	ErrWALFailed:          "WAL failed",
+	ErrStorage:            "storage",
+	ErrDataLost:           "data lost",
+	ErrWrongData:          "wrong data",
+	ErrInUse:              "in use",
+	ErrCertificate:        "certificate",
+	ErrHost:               "host",
+	ErrStopped:            "stopped",
+	ErrPanicked:           "panicked",
+	ErrPartitionChanging:  "partition changing",
+	ErrSessionLimit:       "session limit",
+	ErrRestoring:          "restoring",
+	ErrCatalogUnavailable: "catalog unavailable",
+	ErrNodeRemoved:        "node removed",
+	ErrOther:              "other",
+	ErrCorrupt:            "corrupt",
+	ErrSessionExpired:     "session expired",
+	ErrCommandFailed:      "command failed",
+	ErrRequestIDReused:    "request id reused",
+}
+
+// String returns a name such as "not leader".
+func (c Code) String() string { return nameOf(c, codeNames) }
+
 // Error returns the code's name. The [Error] that carries a code has the description.
 func (c Code) Error() string { return "raftyard: " + c.String() }

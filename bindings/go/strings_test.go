@@ -21,10 +21,9 @@ func TestRolesAndCodesPrintAsWordsAndEncodeAsNumbers(t *testing.T) {
 
 func TestEveryCodeHasAName(t *testing.T) {
 	codes := string(must(os.ReadFile("codes.go")))
-	names := string(must(os.ReadFile("strings.go")))
 
 	for _, match := range regexp.MustCompile(`(\w+) Code = `).FindAllStringSubmatch(codes, -1) {
-		if !strings.Contains(names, match[1]+":") {
+		if !strings.Contains(codes, match[1]+":") {
 			t.Errorf("%s has no name", match[1])
 		}
 	}

@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn the_cause_and_the_delay_survive_any_details() {
-        for (cause, _) in LABELS {
+        for &(cause, _) in LABELS {
             for delay in [None, Some(Duration::from_millis(12))] {
                 let problem = Problem::new(cause, "disk full (retry after 5 ms): no").with_retry_after(delay);
                 assert_eq!(read_problem(&problem.to_string()), problem);

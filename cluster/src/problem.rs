@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 /// The causes that a request can have. A label starts the text of a [`Problem`], and names its cause to other nodes.
-pub(crate) const LABELS: [(Cause, &str); 31] = [
+pub(crate) const LABELS: &[(Cause, &str)] = &[
     (Cause::NotLeader, "not the leader"),
     (Cause::NoLeader, "no leader"),
     (Cause::LeaderChanged, "leader changed"),

@@ -157,6 +157,23 @@ fn every_variant_in_a_status_has_a_constant_in_c_and_go() {
     }
 }
 
+#[test]
+fn every_cause_has_a_code_in_c_and_go() {
+    let codes = include_str!("codes.rs");
+    let go = include_str!("../../go/codes.go");
+
+    let lines = body_lines(include_str!("../../../runtime/src/cause.rs"), "pub enum Cause {");
+    let causes = lines.iter().filter(|line| !is_comment(line)).filter_map(|line| words(line).next());
+
+    for cause in causes.filter(|cause| *cause != "Other") {
+        let arm = codes.split_once(&format!("Cause::{cause} =>"));
+        let code = arm.and_then(|(_, rest)| words(rest).next());
+        let code = code.unwrap_or_else(|| panic!("code_of in codes.rs lacks Cause::{cause}"));
+        assert!(has_word(HEADER, code), "the header lacks {code}; run bindings/c/header.sh");
+        assert!(has_word(go, code), "codes.go lacks a constant for {code}");
+    }
+}
+
 /// Returns `None` if the item has a reason for its omission.
 fn name_in_c<'a>(exceptions: &[(&str, Binding)], item: &str, usual: &'a str) -> Option<&'a str> {
     match exceptions.iter().find(|(name, _)| *name == item) {

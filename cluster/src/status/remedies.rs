@@ -166,7 +166,7 @@ mod tests {
             .extend([Differs, DividesUnit, LacksCopy, NoLeader, NoMajority, NoSoundCopy, TooLarge].map(for_partition));
         remedies.extend([PartitionProblem::Stopped, PartitionProblem::Unchecked].map(for_partition));
         remedies.extend(OperationState::ALL.into_iter().filter_map(for_operation));
-        remedies.extend(LABELS.map(|(_, label)| for_requests(label)));
+        remedies.extend(LABELS.iter().map(|(_, label)| for_requests(label)));
 
         for Remedy { advice, runbook } in remedies {
             let section = section(runbook);
