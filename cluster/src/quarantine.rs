@@ -39,7 +39,7 @@ pub struct QuarantinedReplica {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Observation {
     Stopped(Stop),
-    /// See [`Mark::is_unchecked_copy`]. The replica is not quarantined.
+    /// See [`Mark::is_unchecked_copy`]. The replica may also be quarantined.
     UncheckedCopy,
     Diverged(Divergence),
 }
@@ -107,10 +107,32 @@ impl Stop {
     }
 }
 
-/// Whether snapshots have replaced the data of so many voters that no comparison can check their source. `copies`
-/// voters are unchecked copies, and `independent` other voters may have sound data.
-pub(crate) const fn is_beyond_checking(copies: usize, independent: usize) -> bool {
-    copies >= 2 && independent < 2
+/// What a voter's data can prove in a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The data has come from a snapshot, and is unchecked. It may also be quarantined.
+    Copy,
+    /// The data is not such a copy, and may be sound.
+    Independent,
+    Faulty,
+}
+
+impl Origin {
+    pub(crate) fn new(is_unchecked_copy: bool, reason: Option<QuarantineReason>) -> Origin {
+        if is_unchecked_copy {
+            Origin::Copy
+        } else if reason > Some(QuarantineReason::Disputed) {
+            Origin::Faulty
+        } else {
+            Origin::Independent
+        }
+    }
+}
+
+/// Whether snapshots have replaced the data of so many voters that no comparison can check their source.
+pub(crate) fn is_beyond_checking(voters: &[Origin]) -> bool {
+    let count = |origin| voters.iter().filter(|voter| **voter == origin).count();
+    count(Origin::Copy) >= 2 && count(Origin::Independent) < 2
 }
 
 impl Ruling {

@@ -242,12 +242,12 @@ impl Local {
 }
 
 impl ReplicaIntegrity {
-    /// The partitions whose data has come from a snapshot, and waits for a comparison.
+    /// The partitions whose data has come from a snapshot, and has not passed a comparison since.
     pub(crate) fn unchecked_copies(&self) -> Vec<GroupId> {
         let mark_of = |group: &GroupId| Some(self.local.mark_of(&self.local.hosted(*group)?.record));
-        let waits = |group: &GroupId| mark_of(group).is_some_and(|mark| !mark.is_quarantined());
+        let is_copy = |group: &GroupId| mark_of(group).is_some_and(|mark| mark.is_unchecked_copy);
 
-        self.local.marked_partitions().into_iter().filter(|_| self.local.is_established()).filter(waits).collect()
+        self.local.marked_partitions().into_iter().filter(|_| self.local.is_established()).filter(is_copy).collect()
     }
 
     /// Notes the failure of a replica, unless the command that it still fails on is already known.

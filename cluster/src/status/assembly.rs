@@ -3,7 +3,7 @@
 use super::{CatalogStatus, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord, Usage};
 use crate::controller::{NodeReport, Survey, View};
-use crate::quarantine::{Observation, QuarantineReason, QuarantinedReplica, is_beyond_checking};
+use crate::quarantine::{Observation, Origin, QuarantineReason, QuarantinedReplica, is_beyond_checking};
 use crate::scheduler::{OperationReason, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::steps::has_only_voters_on;
@@ -233,14 +233,15 @@ impl Sources<'_> {
         let copies = observations.filter(|(_, own)| *own == Observation::UncheckedCopy);
         let unchecked: Vec<NodeId> = copies.map(|(node, _)| *node).collect();
 
-        let faulty = quarantined.iter().filter(|own| own.reason > QuarantineReason::Disputed).map(|own| own.node);
-        let is_independent = |node: NodeId| !unchecked.contains(&node) && faulty.clone().all(|other| other != node);
-        let independent = members.voters().filter(|voter| is_independent(voter.node)).count();
-        let is_unchecked = is_beyond_checking(unchecked.len(), independent);
+        let reason_of = |node| quarantined.iter().find(|own| own.node == node).map(|own| own.reason);
+        let origin_of = |node| Origin::new(unchecked.contains(&node), reason_of(node));
+        let origins: Vec<Origin> = members.voters().map(|voter| origin_of(voter.node)).collect();
+        let is_unchecked = is_beyond_checking(&origins);
 
         // The other voters must keep their data until a copy has been compared with it.
         let mut catching_up = self.catching_up(group, members, &unavailable);
-        for node in unchecked.iter().filter(|node| !is_unchecked && !unavailable.contains(node)) {
+        let is_serving = |node: &&NodeId| !unavailable.contains(node) && !differing.contains(node);
+        for node in unchecked.iter().filter(|_| !is_unchecked).filter(is_serving) {
             if !catching_up.contains(node) {
                 catching_up.push(*node);
             }

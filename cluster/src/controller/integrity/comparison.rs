@@ -6,7 +6,7 @@
 
 use crate::local::Digest;
 use crate::partition::Import;
-use crate::quarantine::{DataVersion, Mark, QuarantineReason, Ruling, is_beyond_checking};
+use crate::quarantine::{DataVersion, Mark, Origin, QuarantineReason, Ruling, is_beyond_checking};
 use raftyard_node::{Member, NodeId, ReplicaId};
 use std::collections::BTreeSet;
 
@@ -53,11 +53,11 @@ impl Comparison {
         let tally = Tally::new(&readings);
         let findings: Vec<Finding> = readings.iter().map(|reading| tally.judge(reading)).collect();
 
-        let copies = readings.iter().zip(&findings).filter(|(reading, finding)| reading.is_replaced(**finding)).count();
-        let independent = readings.iter().filter(|reading| reading.has_say()).count();
+        let origins: Vec<Origin> =
+            readings.iter().zip(&findings).filter_map(|(reading, finding)| reading.origin(*finding)).collect();
 
         Comparison {
-            is_beyond_checking: is_beyond_checking(copies, independent),
+            is_beyond_checking: is_beyond_checking(&origins),
             version,
             import: None,
             findings: readings.into_iter().zip(findings).collect(),
@@ -176,12 +176,14 @@ impl Reading {
         self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && !mark.is_quarantined())
     }
 
-    /// Whether this is a voter whose own data a snapshot has replaced. A faulty copy counts unless it is released now.
-    fn is_replaced(&self, finding: Finding) -> bool {
-        let is_faulty_copy = self.mark.as_ref().is_some_and(|mark| mark.is_unchecked_copy && mark.is_faulty());
-        let stays_faulty = is_faulty_copy && finding != Finding::Agrees;
+    /// Returns `None` for a learner, and for a copy that is released now because it is quarantined but agrees. A store
+    /// without checksums takes no part either.
+    fn origin(&self, finding: Finding) -> Option<Origin> {
+        let mark = self.mark.clone().unwrap_or_default();
+        let is_released = mark.is_unchecked_copy && mark.is_quarantined() && finding == Finding::Agrees;
+        let is_incomparable = self.digest == Digest::Unsupported && !mark.is_faulty();
 
-        self.is_voter && (stays_faulty || self.is_serving_copy() && self.checksum().is_some())
+        (self.is_voter && !is_released && !is_incomparable).then(|| Origin::new(mark.is_unchecked_copy, mark.reason))
     }
 
     fn may_be_sound_voter(&self) -> bool {

@@ -15,7 +15,7 @@ use crate::error::{OperationError, Rejection};
 use crate::local::LocalGroups;
 use crate::partition::Record;
 use crate::problem::Problem;
-use crate::quarantine::{Mark, Observation, Ruling, is_beyond_checking};
+use crate::quarantine::{Mark, Observation, Origin, Ruling, is_beyond_checking};
 use crate::range::Descriptor;
 use crate::router::{GroupClient, Network, NodeViews};
 use bytes::Bytes;
@@ -136,8 +136,11 @@ impl Verifier {
             false => !mark.is_trusted(),
         });
 
-        let copies = marks.values().filter(|mark| mark.is_unchecked_copy && !mark.is_quarantined()).count();
-        let is_unchecked = is_beyond_checking(copies, partition.members.configuration.voters().count() - copies);
+        // A quarantined replica must not replace a serving replica just because that replica is unchecked.
+        let mark_of = |node| marks.get(&node).cloned().unwrap_or_default();
+        let voters = partition.members.configuration.voters().map(|voter| mark_of(voter.node));
+        let origins: Vec<Origin> = voters.map(|mark| Origin::new(mark.is_unchecked_copy, mark.reason)).collect();
+        let is_unchecked = is_beyond_checking(&origins) && !mark_of(chosen).is_quarantined();
 
         let observations = observe_partition(&self.groups, group).await;
         let is_unconfirmed = observations.iter().filter_map(Observation::divergence).any(|own| own.is_unconfirmed);
