@@ -4,8 +4,8 @@
 //! keys therefore stay until each of their partitions that has a member here is seen to have a leader. A node without a catalog
 //! does not learn of those partitions, and does not wait.
 //!
-//! If a partition has moved away, this node sees no leader of it. A snapshot then waits until a running node has
-//! confirmed a sound copy.
+//! A leader may be quarantined, and this node sees no leader of a partition that has moved away. A snapshot therefore
+//! also waits until a running node has confirmed a sound copy of each partition.
 
 use super::Local;
 use crate::partition::Phase;
@@ -33,12 +33,9 @@ impl Local {
         is_merged_away && self.owners_have_leaders(&source, target)
     }
 
-    /// Whether a snapshot may drop those keys of the replica of `group` whose partitions have no member here.
-    pub(super) fn may_drop_moved_keys(&self, group: GroupId, snapshot: &Descriptor) -> bool {
-        let Some(stored) = self.guarded(group) else { return true };
-        let have_stayed = self.all_owners(&stored, |owner, has_member| has_member || owner == snapshot.group);
-
-        have_stayed || self.activities().require_other_copies(group, snapshot.generation)
+    /// Whether other replicas have sound copies of the keys that a snapshot would drop from the replica of `group`.
+    pub(super) fn has_other_copies(&self, group: GroupId, snapshot: &Descriptor) -> bool {
+        self.guarded(group).is_none() || self.activities().require_other_copies(group, snapshot.generation)
     }
 
     /// Whether the routes show that a merge has committed. A later split may have returned the target to its old range, but then it
@@ -60,13 +57,6 @@ impl Local {
     /// Whether the current owners of a local partition's keys have leaders, as far as they have members here. `lagging` is exempt,
     /// because the leader never contacts an obsolete replica again.
     fn owners_have_leaders(&self, stored: &Descriptor, lagging: GroupId) -> bool {
-        let has_leader = |owner| self.activities().get(owner).has_leader;
-        self.all_owners(stored, |owner, has_member| owner == lagging || !has_member || has_leader(owner))
-    }
-
-    /// Whether the routes have all current owners of a local partition's keys, and each meets a condition. The
-    /// condition also receives whether the owner has a member here.
-    fn all_owners(&self, stored: &Descriptor, holds: impl Fn(GroupId, bool) -> bool) -> bool {
         let mut next = Some(stored.range.start.clone());
         while let Some(key) = next.filter(|key| stored.range.contains(key)) {
             let routes = self.routes();
@@ -74,7 +64,9 @@ impl Local {
                 return false;
             };
             drop(routes);
-            if !holds(owner.group, destination.nodes.contains(&self.own)) {
+
+            let is_awaited = owner.group != lagging && destination.nodes.contains(&self.own);
+            if is_awaited && !self.activities().get(owner.group).has_leader {
                 return false;
             }
             next = owner.range.end;

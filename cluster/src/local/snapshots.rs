@@ -139,7 +139,7 @@ fn may_drop_keys_after(local: &Local, record: &Record) -> bool {
         let have_leaders =
             if is_own { local.may_drop_children(group) } else { local.may_drop_absorbed(group, record.group()) };
 
-        have_leaders && local.may_drop_moved_keys(group, &record.descriptor)
+        have_leaders && local.has_other_copies(group, &record.descriptor)
     })
 }
 

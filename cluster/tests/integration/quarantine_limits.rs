@@ -215,19 +215,45 @@ fn an_unreadable_replica_is_found_although_the_other_voters_are_disputed() {
     fixture.expect_quarantined(&[(1, Disputed), (2, Disputed), (3, Unreadable)]);
 }
 
-#[test]
-fn a_snapshot_that_skips_a_split_keeps_the_last_sound_copy_of_a_child_that_has_moved() {
-    let mut fixture = Fixture::simulated(3);
+/// Stops node 3, and splits the partition so that this node needs a snapshot that skips the split.
+fn split_without_node_3(fixture: &mut Fixture) -> (Descriptor, Descriptor) {
     fixture.stop(3);
-    let (parent, child) = fixture.node(1).split(&route(fixture.node(1), KEY), "m").wait_on(&fixture).unwrap();
+    let fixture = &*fixture;
+    let (parent, child) = fixture.node(1).split(&route(fixture.node(1), KEY), "m").wait_on(fixture).unwrap();
 
     for id in [1, 2] {
         let group = fixture.node(id).node().group(parent.group());
         fixture.wait_until("the split", || fixture.node(id).local_partitions().len() == 2);
 
-        let applied = group.status().wait_on(&fixture).unwrap().applied_index;
-        fixture.wait_until("the log is compacted", || group.compact(applied).wait_on(&fixture).is_ok());
+        let applied = group.status().wait_on(fixture).unwrap().applied_index;
+        fixture.wait_until("the log is compacted", || group.compact(applied).wait_on(fixture).is_ok());
     }
+    (parent, child)
+}
+
+#[test]
+fn a_snapshot_that_skips_a_split_keeps_the_last_sound_copy_of_a_child_that_has_stayed() {
+    let mut fixture = Fixture::simulated(3);
+    let (parent, child) = split_without_node_3(&mut fixture);
+
+    let set_error = |fixture: &Fixture, error| [1, 2].map(|id| fixture.store(id).faults().error = error);
+    set_error(&fixture, Some(corruption));
+    fixture.node(1).read(KEY, "").wait_on(&fixture).unwrap_err();
+    fixture.expect_quarantined(&[(1, Corrupt), (2, Corrupt)]);
+
+    fixture.start(3);
+    fixture.simulation().run_for(Duration::from_secs(10));
+    assert_eq!(fixture.value_on(3), "x");
+
+    set_error(&fixture, None);
+    fixture.node(1).trust_replica(&child, NodeId(1)).wait_on(&fixture).unwrap();
+    fixture.wait_until("node 3 has the snapshot", || fixture.node(3).local_partitions().contains(&parent));
+}
+
+#[test]
+fn a_snapshot_that_skips_a_split_keeps_the_last_sound_copy_of_a_child_that_has_moved() {
+    let mut fixture = Fixture::simulated(3);
+    let (parent, child) = split_without_node_3(&mut fixture);
 
     // Node 3 returns when only the child has been repaired.
     fixture.store(4).faults().rejects_other_snapshots = true;
@@ -297,6 +323,23 @@ fn a_partition_whose_voters_have_all_copied_one_replica_is_unchecked_until_the_o
 
     node.trust_replica(&partition, NodeId(2)).wait_on(&fixture).unwrap();
     assert_eq!(problem_kinds(&fixture), []);
+}
+
+#[test]
+fn the_status_awaits_no_comparison_of_a_copy_if_the_other_copy_is_quarantined() {
+    let mut fixture = Fixture::simulated(3);
+    leave_behind(&mut fixture, 2);
+    leave_behind(&mut fixture, 3);
+    fixture.start(3);
+    fixture.wait_until("the partition is unchecked", || problem_kinds(&fixture) == [ProblemKind::Unchecked]);
+
+    fixture.hold_replacements(2);
+    fixture.store(2).faults().error = Some(corruption);
+    assert_eq!(verify(&fixture, 1), [NodeId(2)]);
+    fixture.simulation().run_for(Duration::from_secs(2));
+
+    let partition = fixture.node(1).status().wait_on(&fixture).unwrap().partitions.remove(0);
+    assert_eq!((partition.problem, partition.catching_up), (Some(PartitionProblem::Differs), Vec::new()));
 }
 
 /// If a move removed the trusted replica during such a quarantine, the partition would have no sound copy.

@@ -60,13 +60,16 @@ fn install_empty(local: &Local, record: &Record) {
 }
 
 #[test]
-fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader() {
+fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader_and_a_sound_copy() {
     let [parent, child] = split(&only_partition(), "m", 3);
     let local = node_with(1, &[&only_partition()]);
     assert!(is_deferred(&local, &parent), "the child is unknown");
     assert!(is_deferred(&local, &child), "the local parent covers the child");
     assert!(is_deferred(&local, &parent), "the child has no leader");
     local.on_leader_change(child.group(), Some(NodeId(2)));
+    assert!(is_deferred(&local, &parent), "the leader may be quarantined");
+
+    local.activities().note_other_copies(parent.group(), parent.descriptor.generation);
     assert!(!is_deferred(&local, &parent));
 }
 
@@ -112,6 +115,9 @@ fn a_replica_that_lags_behind_a_merge_and_a_split_keeps_its_data_until_the_child
         assert!(is_deferred(&local, &child), "the source covers the child");
         assert!(is_deferred(&local, &parent) && !local.may_remove(parent.group()), "the child has no leader");
         local.on_leader_change(child.group(), Some(NodeId(2)));
+        assert!(is_deferred(&local, &parent), "the leader may be quarantined");
+
+        local.activities().note_other_copies(source.group(), parent.descriptor.generation);
         assert!(!is_deferred(&local, &parent) && local.may_remove(parent.group()));
     }
 }
