@@ -22,6 +22,8 @@ enum SecondOpinion {
     Failed {
         store_error: Option<Reply>,
         have_all_replied: bool,
+        /// Whether the store of each voter has failed without naming a kind.
+        are_all_unexplained: bool,
     },
 }
 
@@ -47,7 +49,10 @@ impl Attempts<'_> {
                     return Ok(reply);
                 }
                 SecondOpinion::Moved => Problem::new(Cause::PartitionChanging, "the partition is changing"),
-                SecondOpinion::Failed { .. } if failure != QueryFailure::Quarantined => return Ok(first),
+                SecondOpinion::Failed { are_all_unexplained, .. } if failure != QueryFailure::Quarantined => {
+                    self.is_query_at_fault = are_all_unexplained && failure == QueryFailure::Unexplained;
+                    return Ok(first);
+                }
                 SecondOpinion::Failed { store_error: Some(reply), .. } => return Ok(reply),
                 SecondOpinion::Failed { have_all_replied: true, .. } => {
                     return Err(no_sound_replica(group).into_unavailable());
@@ -73,9 +78,12 @@ impl Attempts<'_> {
 
         let mut store_error = None;
         let mut have_all_replied = true;
+        let mut are_all_unexplained = true;
         let mut has_moved = false;
         while let Some(reply) = replies.next().await {
             have_all_replied &= reply.is_ok();
+            are_all_unexplained &=
+                reply.as_ref().is_ok_and(|reply| reply.query_failure() == Some(QueryFailure::Unexplained));
             has_moved |= reply.as_ref().is_err_and(|cause| *cause == Cause::PartitionChanging);
             let Ok(reply) = reply else { continue };
 
@@ -87,7 +95,11 @@ impl Attempts<'_> {
             }
         }
 
-        if has_moved { SecondOpinion::Moved } else { SecondOpinion::Failed { store_error, have_all_replied } }
+        if has_moved {
+            SecondOpinion::Moved
+        } else {
+            SecondOpinion::Failed { store_error, have_all_replied, are_all_unexplained }
+        }
     }
 
     /// Asks a voter whose reply is not worth more than a short wait.

@@ -187,6 +187,9 @@ impl Router {
             None => attempts.send_request(key, || Payload::Propose(encoded.clone())).await.and_then(response),
             Some(mode) => attempts.query(key, mode, encoded).await.and_then(query_response),
         };
+        if attempts.is_query_at_fault {
+            return result;
+        }
         result.inspect_err(|error| self.note_failure(error))
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Attempts<'a> {
     pub(crate) is_urgent: bool,
     /// If this is false, any replica can serve the request, and the first attempt goes to this node's replica.
     pub(super) needs_leader: bool,
+    /// Whether a query has failed alike on all voters, which is no sign of a problem in the cluster.
+    pub(super) is_query_at_fault: bool,
     /// Selects the node to try if no leader is known.
     turn: usize,
     /// An attempt that the caller has made itself. Its result is handled in place of the next attempt.
@@ -87,6 +89,7 @@ impl Router {
             may_be_applied: false,
             is_urgent: false,
             needs_leader: true,
+            is_query_at_fault: false,
             turn: 0,
             unhandled: None,
             responder: None,

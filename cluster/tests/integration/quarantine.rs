@@ -7,7 +7,7 @@ use raftyard_cluster::QuarantineReason::{Corrupt, Differs, Disputed, Unreadable}
 use raftyard_cluster::simulation::{stored_partitions, unpack_backup};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Backup, Descriptor, PartitionConfig, PartitionProblem, PartitionStore, PartitionedNode, RequestError,
+    Backup, Descriptor, PartitionConfig, PartitionProblem, PartitionStore, PartitionedNode, ProblemKind, RequestError,
     StoreErrorKind,
 };
 use raftyard_node::errors::Cause;
@@ -79,13 +79,17 @@ fn a_query_that_fails_everywhere_fails_only_its_request() {
     let no_space: fn() -> _ = || StoreErrorKind::NoSpace.error("cannot sort");
 
     for (error, cause, runs) in
-        [(bad_query, Cause::InvalidRequest, 1), (no_space, Cause::DiskFull, 3), (plain_error, Cause::MachineFailed, 3)]
+        [(bad_query, Cause::InvalidRequest, 1), (plain_error, Cause::MachineFailed, 3), (no_space, Cause::DiskFull, 3)]
     {
         (1..=3).for_each(|id| fixture.store(id).faults().error = Some(error));
         assert_eq!(fixture.node(2).read(KEY, "").wait_on(&fixture).unwrap_err().root_cause(), cause);
 
         let queries = (1..=3).map(|id| std::mem::take(&mut fixture.store(id).faults().queries));
         assert_eq!(queries.sum::<usize>(), runs);
+
+        let problems = fixture.node(1).status().wait_on(&fixture).unwrap().problems;
+        let is_reported = problems.iter().any(|problem| problem.kind == ProblemKind::RequestsFail);
+        assert_eq!(is_reported, cause == Cause::DiskFull, "{cause:?}: {problems:?}");
     }
     assert_eq!(verify(&fixture, 1), []);
 }
