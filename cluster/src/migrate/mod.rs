@@ -9,7 +9,9 @@
 //! needs the store, so it is in `local/apply/migrate.rs`.
 
 mod raising;
+mod recovery_files;
 mod sessions;
 
 pub(crate) use raising::{Attendee, promise_of_majority, raise_by_majority};
+pub(crate) use recovery_files::decode_recovery_file;
 pub(crate) use sessions::{LastCommand, LegacySessions};

@@ -36,7 +36,8 @@ pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaRepo
 pub use plan::{RecoveredRange, RecoveryPlan};
 pub use survivor::Survivor;
 
-use crate::codec::{decode_extended, encode_extended};
+use crate::codec::encode_extended;
+use crate::migrate::decode_recovery_file;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use serde::Serialize;
@@ -94,7 +95,7 @@ fn seal(kind: &str, value: &impl Serialize, extensions: (&impl Serialize, &impl 
     [&bytes[..], &checksum(kind, &bytes).to_le_bytes()].concat().into()
 }
 
-/// The bytes of version 0.1.3 have no extension, and those of version 0.1.4 have only the first extension.
+/// Checks and decodes the result of [`seal`].
 fn unseal<T, First, Second>(kind: &'static str, bytes: &[u8]) -> Result<(T, First, Second), RecoveryError>
 where
     T: DeserializeOwned,
@@ -104,29 +105,9 @@ where
     let intact = bytes.split_last_chunk().filter(|(bytes, stored)| checksum(kind, bytes).to_le_bytes() == **stored);
     let (bytes, _) = intact.ok_or(RecoveryError::Corrupt(kind))?;
 
-    match decode_extended::<T, First>(bytes).map_err(|_| RecoveryError::Corrupt(kind))? {
-        (value, None) => Ok((value, First::default(), Second::default())),
-        (value, Some(first)) => {
-            let (_, second) = decode_extended::<(T, First), Second>(bytes).map_err(|_| RecoveryError::Corrupt(kind))?;
-            Ok((value, first, second.unwrap_or_default()))
-        }
-    }
+    decode_recovery_file(bytes).map_err(|_| RecoveryError::Corrupt(kind))
 }
 
 fn checksum(kind: &str, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(kind.as_bytes()), bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_extensions_that_an_earlier_release_lacks_get_their_defaults() {
-        let decode = |bytes: Bytes| unseal::<u8, u8, u8>("test", &bytes).unwrap();
-
-        assert_eq!(decode(seal("test", &1_u8, (&(), &()))), (1, 0, 0));
-        assert_eq!(decode(seal("test", &1_u8, (&2_u8, &()))), (1, 2, 0));
-        assert_eq!(decode(seal("test", &1_u8, (&2_u8, &3_u8))), (1, 2, 3));
-    }
 }
