@@ -74,7 +74,7 @@ impl Group<'_> {
     fn remove_stale_learners(&self) -> Option<Step> {
         let configuration = &self.status.configuration;
         let unwanted = configuration.learners().find(|learner| !self.is_wanted(learner));
-        // A leader of an earlier version asks for automatic promotion, which would add a voter without removing one.
+        // A stored configuration may promote a learner automatically, which would add a voter without removing one.
         let promoting = configuration.promoting().next().filter(|_| self.voters() >= self.wanted.len());
         let change = unwanted.map(remove).or(promoting.map(|learner| MemberChange::Demote(learner.replica)))?;
         Some(Step::Change(vec![change]))

@@ -92,18 +92,6 @@ impl Integrity {
 
     pub(super) fn follow_manifest(&self, manifest: &Manifest) {
         self.has_listed.store(!manifest.differing.is_empty(), Ordering::SeqCst);
-        if manifest.is_established() {
-            self.start_storing_copies();
-        }
-    }
-
-    /// Call this as soon as it is known that all nodes support format 3.
-    pub(super) fn start_storing_copies(&self) {
-        self.change(Marks::start_storing_copies);
-    }
-
-    pub(super) fn stores_copies(&self) -> bool {
-        lock(&self.marks).stores_copies()
     }
 
     /// Handles a reload of the records. The node's previous process may have written after the first read.

@@ -23,9 +23,6 @@ pub(crate) struct Marks {
     unsaved: BTreeMap<u64, Option<Bytes>>,
     /// The ids whose record may be in the store.
     written: BTreeSet<u64>,
-    /// Whether unchecked copies get records too. A record keeps version 0.1.4 from opening the store, and only a
-    /// quarantine justifies that while the cluster can still be downgraded.
-    stores_copies: bool,
 }
 
 #[derive(Debug)]
@@ -66,19 +63,6 @@ impl Marks {
         if !mark.is_trusted() {
             self.add(range.clone(), mark);
         }
-    }
-
-    pub(super) const fn stores_copies(&self) -> bool {
-        self.stores_copies
-    }
-
-    pub(super) fn start_storing_copies(&mut self) {
-        if std::mem::replace(&mut self.stores_copies, true) {
-            return;
-        }
-
-        let unwritten = self.spans.values().filter(|span| !self.written.contains(&span.id));
-        self.unsaved.extend(unwritten.map(|span| (span.id, Some(span.encode()))));
     }
 
     pub(super) fn read_record(&mut self, id: u64, value: &[u8]) -> io::Result<()> {
@@ -130,9 +114,7 @@ impl Marks {
         let span = Span { id: self.next_id, range, mark };
         self.next_id += 1;
 
-        if self.stores_copies || span.mark.is_quarantined() {
-            self.unsaved.insert(span.id, Some(span.encode()));
-        }
+        self.unsaved.insert(span.id, Some(span.encode()));
         self.insert(span);
     }
 
@@ -216,13 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn an_unchecked_copy_has_no_record_while_the_node_can_be_downgraded() {
+    fn an_unchecked_copy_has_a_record() {
         let mut marks = Marks::default();
         marks.set(&range(0, 4), Mark::unchecked_copy(DataVersion::default()));
         marks.set(&range(0, 2), Mark::default());
-        assert!(marks.begin_write().is_empty());
 
-        marks.start_storing_copies();
         assert_eq!(by_key(&reopen(&marks.begin_write())), by_key(&marks));
     }
 }

@@ -213,9 +213,6 @@ impl Local {
             page_bytes_max: AtomicUsize::new(PAGE_BYTES_MAX),
             this: Weak::clone(this),
         });
-        if loaded.metadata.promised.is_served() {
-            local.integrity.start_storing_copies();
-        }
         if let Some(manifest) = &loaded.metadata.manifest {
             local.integrity.follow_manifest(manifest);
         }

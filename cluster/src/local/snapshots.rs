@@ -3,7 +3,7 @@
 //! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded auxiliary
 //! state and that state, and continues with the application's snapshot. The catalog has an empty header, and its whole
 //! state takes the place of the auxiliary state.
-//! Once all nodes support format 3, the header is extended by the bytes per second that clients write to the sender.
+//! A partition's header is extended by the bytes per second that clients write to the sender.
 
 use super::gate::Scope;
 use super::metered_sink::MeteredSink;
@@ -64,7 +64,7 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
 
     let aux_state = transaction.with_aux_state(group, |aux_state, _| aux_state.encode());
     let write_rate = local.pacer().write_rate();
-    let header = encode_extended(&record, local.integrity.stores_copies().then_some(write_rate));
+    let header = encode_extended(&record, Some(write_rate));
     transaction.timer.set_bulk();
     let data = Guarded::take(local, record)?;
     Ok(Some(Snapshot::new(Source::new(&aux_state, Some(Box::new(data)))).with_header(header)))
@@ -79,10 +79,6 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     let Some((record, write_rate)) = decoded.filter(|(record, _)| record.group() == group) else {
         return Ok(Offer::Reject);
     };
-    if write_rate.is_some() {
-        // This node may not have learned the cluster's format yet.
-        local.integrity.start_storing_copies();
-    }
 
     let range = &record.descriptor.range;
     local.routes().learn_record(&record);

@@ -465,10 +465,6 @@ impl<'a> Transaction<'a> {
     pub(crate) fn store_metadata(&mut self, metadata: &NodeMetadata) {
         self.records.insert(Key::NodeMetadata, Some(encode(metadata)));
         self.effects.push(Effect::AllowDeltas);
-
-        if metadata.promised.is_served() {
-            self.local.integrity.start_storing_copies();
-        }
     }
 
     pub(crate) fn store_seen_head(&mut self, head: &Head, names: &NameTexts) {

@@ -43,7 +43,7 @@ pub struct ClusterStatus {
     /// Whether all copies are in place, and no copy or merge is running or can start. Every group has a leader, all of its replicas have
     /// their data and keep up with that leader, and their nodes work.
     pub is_settled: bool,
-    /// The cluster's identity. It is `None` for a moment after the cluster was created or upgraded from 0.1.3.
+    /// The cluster's identity. It is `None` until the responding node has seen a catalog that stores the identity.
     pub identity: Option<ClusterId>,
     /// The settings that are in effect. They are those of the responding node while the cluster has no identity.
     pub settings: SharedSettings,
