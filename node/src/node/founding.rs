@@ -1,11 +1,11 @@
 //! Creating or joining a group without replica ids.
 
 use crate::delivery::pending::Pending;
-use crate::errors::Unavailable;
+use crate::errors::{CallError, NoReply, Unavailable};
 use crate::requests::CreateOrJoinGroup;
 use crate::{GroupId, Node, NodeId};
 use asyncband::oneshot;
-use raftyard_runtime::founding::create_or_join;
+use raftyard_runtime::founding::{Presence, ask_presence, create_or_join};
 use std::sync::Arc;
 
 /// # Groups without replica ids
@@ -49,5 +49,13 @@ impl Node {
         let (reply, receiver) = oneshot::channel();
         create_or_join(Arc::clone(self.router()), self.id(), group, nodes, preferred_leader, reply);
         Pending::sent(receiver, || Err(Unavailable::Stopped.into()))
+    }
+
+    /// Asks another node what it knows of a group. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn presence_on(&self, node: NodeId, group: GroupId) -> Pending<Result<Presence, CallError>> {
+        let (reply, receiver) = oneshot::channel();
+        ask_presence(self.router(), group, node, move |report| drop(reply.send(report)));
+        Pending::sent(receiver, || Err(NoReply::Stopped.into()))
     }
 }

@@ -90,6 +90,20 @@ pub fn create_or_join(
     Attempt { cores, this, group, wanted, is_confirming: false, reply }.survey();
 }
 
+/// Asks another node what it knows of a group. It never blocks.
+pub fn ask_presence(
+    cores: &Cores,
+    group: GroupId,
+    node: NodeId,
+    report: impl FnOnce(Result<Presence, CallError>) + Send + 'static,
+) {
+    let reply = on_reply(move |result: Option<Result<Bytes, CallError>>| {
+        let decode = |bytes: Bytes| Presence::decode(&bytes).ok_or(NoReply::Invalid(node).into());
+        report(result.unwrap_or(Err(NoReply::Stopped.into())).and_then(decode));
+    });
+    cores.deliver_or_refuse(group, Request::ask_presence(group, node, REPORT_TIMEOUT, reply));
+}
+
 struct Attempt {
     cores: Arc<Cores>,
     this: NodeId,
@@ -143,11 +157,7 @@ impl Attempt {
         survey.add(this, Ok(own));
         for node in nodes.into_iter().filter(|node| *node != this) {
             let survey = Arc::clone(&survey);
-            let reply = on_reply(move |result: Option<Result<Bytes, CallError>>| {
-                let decode = |bytes: Bytes| Presence::decode(&bytes).ok_or(NoReply::Invalid(node).into());
-                survey.add(node, result.unwrap_or(Err(NoReply::Stopped.into())).and_then(decode));
-            });
-            cores.deliver_or_refuse(group, Request::ask_presence(group, node, REPORT_TIMEOUT, reply));
+            ask_presence(&cores, group, node, move |report| survey.add(node, report));
         }
     }
 

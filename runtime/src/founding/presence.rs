@@ -25,8 +25,9 @@ pub enum Presence {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownMembers {
     /// Empty if the replica has joined and has not learned the members yet.
-    pub(crate) configuration: Arc<Configuration>,
-    pub(crate) index: LogIndex,
+    pub configuration: Arc<Configuration>,
+    /// The index of the entry that has this configuration.
+    pub index: LogIndex,
     /// Whether the group was created with this configuration and without data.
     pub(crate) are_founders: bool,
     pub(crate) leads: bool,
