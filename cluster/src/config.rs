@@ -113,7 +113,7 @@ pub struct PartitionConfig {
     /// one client. It must be the same on the initial nodes. Default: 1,024.
     pub sessions_max: u32,
     /// Whether a node with an empty store may take part in creating a cluster. Without a `Cluster`, it is whether the
-    /// node creates the first partition. Default: true.
+    /// node may take part in creating the first partition. Default: true.
     pub may_bootstrap: bool,
     /// The longest time between a write to the store and the start of its fsync. This bounds how far a snapshot of the filesystem
     /// lags. Durability does not depend on it, because the log has the writes. Default: 5 s.

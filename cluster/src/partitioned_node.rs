@@ -2,7 +2,7 @@
 
 use crate::catalog::CATALOG;
 use crate::config::PartitionConfig;
-use crate::controller::{self, sync_and_split};
+use crate::controller::{self, store_first_partition, sync_and_split};
 use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::{BlockingStore, Local};
@@ -18,7 +18,6 @@ use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupConfig, GroupId, Node, NodeBuilder};
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,7 +33,7 @@ use std::time::Duration;
 ///   snapshot that overlaps such a replica.
 /// - Restart the replicas that have failed. Replace a replica that fails because it lacks the source of a merge.
 /// - Replace the replicas that are [quarantined](PartitionedNode::quarantined_partitions) because their store has reported
-///   corruption.
+///   corruption, or because a command has had another effect on them.
 /// - Send each request, split and merge to a node that has a replica of the partition. Other nodes may not know where it is.
 ///
 /// The node uses [`Node::calls`] for its own messages, so your program must not receive calls.
@@ -60,8 +59,14 @@ use std::time::Duration;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait PartitionedNode: sealed::Sealed {
-    /// Starts a node. If `store` is new and `first` has a member on this node, the node creates the first partition, which has all
-    /// keys. Pass the same `first` on all of its members. Clear [`may_bootstrap`](PartitionConfig::may_bootstrap) afterwards.
+    /// Starts a node. `first` describes the first partition, which has all keys. Pass the same `first` on all of its
+    /// members.
+    ///
+    /// A member with a new store and a new log creates that partition only after every other member has replied that it
+    /// has never had it, or after a member has replied that it has the partition with the same members. Nodes that have
+    /// lost their disks therefore create no second partition. This call does not wait for the replies, but requests do.
+    ///
+    /// A node that is the only member of `first` asks no other node. When you add more nodes, list them in `first` too.
     ///
     /// If the store is empty or older than the start of the log, the node copies its replicas from the other members.
     ///
@@ -181,16 +186,30 @@ impl PartitionedNode for Node {
         local.prepare(|_| ())?;
 
         let proposal_timeout = builder.config().proposal_timeout;
+        let entry_bytes_max = builder.config().entry_bytes_max;
         let node = builder.open_store(Arc::clone(&local))?;
+
+        let mut awaited = None;
         if may_be_lost && let Some(members) = logged_members(&node)? {
             check_lost_store(local.node_id(), &members, has_unrecorded_data)?;
         } else if is_store_new && config.may_bootstrap && first.configuration.member_on(local.node_id()).is_some() {
-            store_first_partition(&local, first, config.sessions_max)?;
+            let record = first_record(first, config.sessions_max);
+
+            if first.configuration.members().len() == 1 {
+                local.write_durably(|transaction| {
+                    store_first_partition(transaction, record, true);
+                    Ok(())
+                })?;
+            } else {
+                // The program may start the other members only after this call has returned.
+                local.routes().learn_record(&record);
+                awaited = Some(record);
+            }
         }
 
         let start = |node, environment| {
             let router = Arc::new(Router::new(node, local, environment, config, proposal_timeout));
-            (Arc::clone(&router), controller::for_partitioned_node(&router))
+            (Arc::clone(&router), controller::for_partitioned_node(&router, awaited, entry_bytes_max))
         };
         Ok(PartitionService::start(node, stack_bytes, start)?)
     }
@@ -301,17 +320,12 @@ fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
     Ok(router)
 }
 
-fn store_first_partition(local: &Local, first: &GroupConfig, sessions_max: u32) -> io::Result<()> {
+fn first_record(first: &GroupConfig, sessions_max: u32) -> Record {
     let descriptor = Descriptor { group: first.group, range: KeyRange::default(), generation: 1, next: None };
     let members = match first.preferred_leader {
         Some(node) => first.configuration.clone().preferring(node),
         None => first.configuration.clone(),
     };
 
-    local.write_durably(|transaction| {
-        if transaction.is_store_new() {
-            transaction.create(Record::new(descriptor, Members::initial(members), sessions_max));
-        }
-        Ok(())
-    })
+    Record::new(descriptor, Members::initial(members), sessions_max)
 }

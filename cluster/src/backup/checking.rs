@@ -144,7 +144,7 @@ impl<'a> Check<'a> {
         let Some(other) = self.unasked.front() else { return false };
 
         let ClusterClient { catalog, groups, .. } = checker.cluster;
-        let result = Capture::take(catalog, groups, self.range, Content::Checksum, checker.patience()).await;
+        let result = Capture::take(Some(catalog), groups, self.range, Content::Checksum, checker.patience()).await;
         let Some(capture) = result.ok().filter(|new| new.record.descriptor == self.capture.record.descriptor) else {
             return false;
         };

@@ -109,7 +109,7 @@ impl<'a> Copier<'a> {
         }
 
         let ClusterClient { catalog, groups, .. } = self.cluster;
-        match Capture::take(catalog, groups, range, Content::Snapshot, self.checker.patience()).await {
+        match Capture::take(Some(catalog), groups, range, Content::Snapshot, self.checker.patience()).await {
             Err(error @ RequestError::Failed(_)) if error.root_cause() == Cause::MachineFailed => Err(error),
             Err(error) if error.root_cause() == Cause::DiskFull => {
                 self.is_log_full.store(true, Ordering::Relaxed);

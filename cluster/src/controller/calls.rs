@@ -8,7 +8,7 @@ use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
 use super::recovering::Participant;
 use super::survey::NodeReporter;
-use super::{merging, mismatches, presync, survey};
+use super::{command_rules, merging, mismatches, presync, survey};
 use crate::codec::{Tagged, encode, starts_with_variant};
 use crate::context::NodeContext;
 use crate::local::{LocalGroups, ReplicaIntegrity, Storage};
@@ -140,6 +140,11 @@ impl CallServer {
                 let reply = trails::compare_trails(&self.local, &self.integrity, sender, &excerpts);
                 call.reply(encode(&Tagged(reply)));
             }
+            Message::Rules(Tagged(request)) if self.cluster.is_none() => {
+                if let Some(reply) = command_rules::serve(&self.local, &self.storage, request).await {
+                    call.reply(reply);
+                }
+            }
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
@@ -204,7 +209,7 @@ impl ClusterCalls {
             }
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
-            Message::Import(..) | Message::Compact(_) | Message::Trails(_) => return None,
+            Message::Import(..) | Message::Compact(_) | Message::Trails(_) | Message::Rules(_) => return None,
         })
     }
 }

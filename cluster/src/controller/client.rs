@@ -22,8 +22,6 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const MESSAGE_BYTES_MAX: usize = 256 << 10;
-
 pub(crate) struct CatalogClient {
     context: NodeContext,
     groups: GroupClient,
@@ -60,7 +58,7 @@ impl CatalogClient {
             local: views.local.clone(),
             configured,
             supported,
-            message_bytes: (entry_bytes_max / 4).min(MESSAGE_BYTES_MAX),
+            message_bytes: super::messages::message_bytes(entry_bytes_max),
             view: Mutex::new(View { head, ..View::default() }),
         }
     }

@@ -28,6 +28,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
     /// The reply is a `bool`.
@@ -76,6 +78,8 @@ pub(crate) enum Message {
     /// Asks a leader to compare the effects of recent commands. The reply is a tagged [`TrailsReply`]. Version 0.1.5
     /// drops this and all later calls.
     Trails(Tagged<Excerpts>),
+    /// Asks a node without a catalog whether it supports checked commands. The reply is a tagged [`RulesReply`].
+    Rules(Tagged<RulesCall>),
 }
 
 impl Message {
@@ -351,6 +355,22 @@ pub(super) struct TrailsReply {
     pub(super) ends: Vec<LogIndex>,
 }
 
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RulesCall {
+    pub(super) range: KeyRange,
+    /// The range's partition, if all of its members have replied. The receiver then stores the decision.
+    pub(super) decided: Option<GroupId>,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct RulesReply {
+    /// Whether the node has stored that all commands in the range are checked.
+    pub(super) is_checked: bool,
+    pub(super) has_partitions: bool,
+}
+
 /// A step in sending the snapshot of an import to a member. Every call is harmless to repeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum ImportCall {
@@ -420,6 +440,11 @@ pub(crate) struct Condition {
     pub(super) is_draining: bool,
     /// The number of this replica's snapshots that have resulted in a faulty learner during the current move.
     pub(super) failed_copies: u32,
+}
+
+/// The size at which a list is continued in another message.
+pub(super) fn message_bytes(entry_bytes_max: usize) -> usize {
+    (entry_bytes_max / 4).min(MESSAGE_BYTES_MAX)
 }
 
 /// Takes items until they fill a message.

@@ -8,11 +8,13 @@
 mod bootstrap;
 mod calls;
 mod client;
+mod command_rules;
 mod conflicts;
 mod cores;
 mod discovery;
 mod expiring;
 mod faults;
+mod first_partition;
 #[cfg(test)]
 mod fixtures;
 mod follower;
@@ -41,6 +43,7 @@ mod write_behind;
 
 pub(crate) use client::CatalogClient;
 pub(crate) use discovery::Discovery;
+pub(crate) use first_partition::store_first_partition;
 pub use history::ClusterEvent;
 pub(crate) use importer::{STREAMS_PER_NODE, WINDOW_CHUNKS};
 pub use integrity::Verification;
@@ -61,6 +64,7 @@ use crate::codec::encode;
 use crate::config::ClusterConfig;
 use crate::environment::BoxFuture;
 use crate::job_status::ListJobs;
+use crate::partition::Record;
 use crate::router::{Membership, NodeViews, Router};
 use crate::startup::{PreparedCluster, key_bytes_max};
 use bootstrap::{Bootstrap, History, OldCopyGuard};
@@ -92,14 +96,28 @@ pub(crate) struct Handles {
     pub(crate) verifier: Arc<Verifier>,
 }
 
-/// Returns the background work of a node without a catalog. The future runs until it is dropped.
-pub(crate) fn for_partitioned_node(router: &Arc<Router>) -> BoxFuture<()> {
+/// Returns the background work of a node without a catalog. The future runs until it is dropped. `first`
+/// is the partition that the node creates if the other members agree.
+pub(crate) fn for_partitioned_node(
+    router: &Arc<Router>,
+    first: Option<Record>,
+    entry_bytes_max: usize,
+) -> BoxFuture<()> {
     let views = Arc::new(NodeViews::new(router));
     let auditor = Arc::new(Auditor::new(&views));
     let replicas = Replicas::new(&views, &auditor, GroupLeader::new(&views, &auditor, None), None);
     let calls = CallServer::new(&views, &auditor, None);
 
-    Box::pin(run_partitions(views, auditor, replicas, calls))
+    Box::pin(async move {
+        let NodeViews { node, network, groups, local, integrity, storage, .. } = &*views;
+
+        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls);
+        let creation = first.map(|first| first_partition::create_or_join(node, network, local, storage, first));
+        let rules = command_rules::run(groups, local, storage);
+        let trails = trails::report_trails(network, local, integrity, messages::message_bytes(entry_bytes_max));
+
+        join5(partitions, OptionFuture::from(creation), rules, trails, auditor.run_comparisons(None)).await;
+    })
 }
 
 /// Returns the parts of a cluster's node, and its background work. The future runs until it is dropped.
@@ -192,8 +210,8 @@ pub(crate) fn for_cluster(
         };
 
         let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
-        let trails = trails::report_trails(&catalog, network, local, integrity);
-        let checks = join3(auditor.run_comparisons(&catalog), investigator.run(), trails);
+        let trails = trails::report_trails(network, local, integrity, catalog.message_bytes());
+        let checks = join3(auditor.run_comparisons(Some(&catalog)), investigator.run(), trails);
         join3(partitions, cluster, checks).await;
     };
     (handles, Box::pin(work))

@@ -10,6 +10,7 @@ mod aux_state;
 mod captures;
 mod catalog_replica;
 mod children;
+mod command_rules;
 mod deltas;
 #[cfg(test)]
 mod fixtures;
@@ -67,6 +68,7 @@ use crate::store::PartitionStore;
 use aux_state::AuxStates;
 use captures::Captures;
 use catalog_replica::CatalogReplica;
+use command_rules::CommandRules;
 use gate::Gate;
 use integrity::Integrity;
 use loads::Loads;
@@ -109,6 +111,7 @@ pub(crate) struct Local {
     is_established: AtomicBool,
     /// A copy from the manifest. Every command checks this.
     has_checked_commands: AtomicBool,
+    command_rules: CommandRules,
     /// Whether the manifest shows a restore in progress. Every request checks this.
     is_restoring: AtomicBool,
     is_withdrawing: AtomicBool,
@@ -201,6 +204,7 @@ impl Local {
                 .as_deref()
                 .is_some_and(Manifest::has_checked_commands)
                 .into(),
+            command_rules: CommandRules::new(loaded.checked),
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             is_withdrawing: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),

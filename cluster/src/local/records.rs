@@ -1,6 +1,7 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
 use super::aux_state::AuxState;
+use super::command_rules::KeySet;
 use super::deltas::Deltas;
 use super::journal::{Journal, JournalReader};
 use super::marks::Marks;
@@ -66,6 +67,9 @@ pub(crate) enum Key {
     Banned(NodeId),
     /// `NodeId`. That node has shown that this store is an old copy. The record belongs to format 4.
     Witness,
+    /// `KeyRange`. The commands for these keys are checked, although the node has no catalog. The record outlasts its
+    /// partition, and keeps release 0.1.5 from opening the store.
+    Checked(GroupId),
 }
 
 #[derive(Default)]
@@ -84,6 +88,7 @@ pub(crate) struct Loaded {
     pub(super) witness: Option<NodeId>,
     pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
+    pub(super) checked: KeySet,
 }
 
 impl Loaded {
@@ -118,6 +123,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             }
             Key::Banned(node) => loaded.banned.push(node),
             Key::Witness => loaded.witness = Some(decode(&value)?),
+            Key::Checked(_) => loaded.checked.insert(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
             Key::NodeMetadata => {
                 loaded.metadata = decode(&value)?;

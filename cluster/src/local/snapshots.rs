@@ -24,6 +24,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+/// Precedes the header of a partition whose commands are checked although it has no catalog. Release 0.1.5 rejects such
+/// a snapshot, and so never receives the entries that follow it.
+const CHECKED_PREFIX: &[u8] = &[2];
+
 /// The ranges of the snapshots that are being received. A group may have two while an aborted transfer is being dropped.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
@@ -63,19 +67,29 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     }
 
     let aux_state = transaction.with_aux_state(group, |aux_state, _| aux_state.encode());
-    let write_rate = local.pacer().write_rate();
-    let header = encode_extended(&record, Some(write_rate));
+    let header = header_of(local, &record);
     transaction.timer.set_bulk();
     let data = Guarded::take(local, record)?;
     Ok(Some(Snapshot::new(Source::new(&aux_state, Some(Box::new(data)))).with_header(header)))
 }
 
+fn header_of(local: &Local, record: &Record) -> Bytes {
+    let prefix = if local.command_rules.checks_any_of(&record.descriptor.range) { CHECKED_PREFIX } else { &[] };
+    let write_rate = local.pacer().write_rate();
+
+    [prefix, &encode_extended(record, Some(write_rate))].concat().into()
+}
+
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
-    let mut sink = Sink { local: Arc::clone(local), prefix: Vec::new(), partition: None, reservation: None };
+    let checked_header = header.strip_prefix(CHECKED_PREFIX);
+    let is_checked = checked_header.is_some();
+
+    let mut sink =
+        Sink { local: Arc::clone(local), prefix: Vec::new(), partition: None, reservation: None, is_checked };
     if group == CATALOG {
         return Ok(Offer::Accept(Box::new(sink)));
     }
-    let decoded = decode_extended::<Record, u64>(header).ok();
+    let decoded = decode_extended::<Record, u64>(checked_header.unwrap_or(header)).ok();
     let Some((record, write_rate)) = decoded.filter(|(record, _)| record.group() == group) else {
         return Ok(Offer::Reject);
     };
@@ -221,6 +235,8 @@ struct Sink {
     /// `None` for the catalog.
     partition: Option<(Record, Box<dyn PartitionSink>)>,
     reservation: Option<u64>,
+    /// Whether the header has the [`CHECKED_PREFIX`].
+    is_checked: bool,
 }
 
 impl Sink {
@@ -265,7 +281,12 @@ impl StoreSink for Sink {
 
         let _turn = local.wait_for_long_write();
         let scope = || scope_of(&local.table(), &record);
-        local.write_in(&scope, |transaction| install(transaction, record.clone(), prefix, data, base))
+        local.write_in(&scope, |transaction| {
+            if self.is_checked {
+                transaction.check_commands(record.group(), &record.descriptor.range);
+            }
+            install(transaction, record.clone(), prefix, data, base)
+        })
     }
 }
 

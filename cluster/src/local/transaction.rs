@@ -51,6 +51,7 @@ enum Effect {
     RemoveMarks(KeyRange),
     ConfirmCatalog(LogPosition),
     AllowDeltas,
+    CheckCommands(KeyRange),
     Pack(GroupId),
 }
 
@@ -272,6 +273,7 @@ impl<'a> Transaction<'a> {
                 Effect::Notify(event) => local.writer.notify(local, &event),
                 Effect::RemoveMarks(range) => local.update_mark(&range, |_| Mark::default()),
                 Effect::ConfirmCatalog(position) => local.catalog.confirm_write(position),
+                Effect::CheckCommands(range) => local.command_rules.note_stored(range),
                 Effect::AllowDeltas => local.writer.deltas().allow(),
                 Effect::Pack(group) => local.writer.deltas().pack(group),
             }
@@ -456,6 +458,14 @@ impl<'a> Transaction<'a> {
     /// Stores or forgets the node that has shown a newer history than this store has.
     pub(crate) fn store_witness(&mut self, node: Option<NodeId>) {
         self.records.insert(Key::Witness, node.as_ref().map(encode));
+    }
+
+    /// A partition keeps its first key, so a range that is not checked yet includes the range of the replaced record.
+    pub(crate) fn check_commands(&mut self, group: GroupId, range: &KeyRange) {
+        if !self.local.command_rules.checks_all_of(range) {
+            self.records.insert(Key::Checked(group), Some(encode(range)));
+            self.effects.push(Effect::CheckCommands(range.clone()));
+        }
     }
 
     pub(super) fn mark_replayed(&mut self) {

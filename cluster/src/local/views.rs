@@ -86,6 +86,11 @@ impl LocalGroups {
         self.local.manifest()
     }
 
+    /// Whether all members of the partitions can take part in a comparison.
+    pub(crate) fn can_compare(&self) -> bool {
+        self.local.is_established() || !self.local.has_catalog()
+    }
+
     pub(crate) fn is_established(&self) -> bool {
         self.local.is_established()
     }

@@ -69,7 +69,7 @@ impl Router {
             let limit = self.limit_or_default(limit, now);
             let awaited = Awaited::new(&self, limit.started);
 
-            let result = match self.session_limits() {
+            let result = match self.session_limits(&key) {
                 None => Box::pin(self.send_exactly_once(key, change, limit)).await,
                 Some(limits) => {
                     let mut client = self.clients.take();
@@ -112,24 +112,35 @@ impl Router {
         change: Change,
         limit: TimeLimit,
     ) -> Result<Bytes, RequestError> {
-        let limits = match self.session_limits() {
+        let limits = match self.session_limits(&key) {
             Some(limits) => limits,
-            None => SessionLimits::of(&*self.wait_until_served(change.bytes(), limit).await?),
+            None if self.local.has_catalog() => {
+                SessionLimits::of(&*self.wait_until_served(change.bytes(), limit).await?)
+            }
+            None => {
+                self.wait_for_command_rules(&key, change.bytes(), limit).await?;
+                self.configured_limits()
+            }
         };
 
         self.send_as(self.clients.take(), limits, &key, &change, limit, None).await
     }
 
-    /// Returns `None` until the cluster is established.
+    /// Returns `None` until this node knows how to encode a command for `key`.
     #[inline]
-    fn session_limits(&self) -> Option<SessionLimits> {
+    fn session_limits(&self, key: &[u8]) -> Option<SessionLimits> {
         if self.local.is_established() {
             self.local.with_manifest(|manifest| manifest.map(SessionLimits::of))
         } else if self.local.has_catalog() {
             None
         } else {
-            Some(SessionLimits { sessions_max: self.context.config().sessions_max, bytes_max: u64::MAX })
+            self.local.command_rules().is_decided(key).then(|| self.configured_limits())
         }
+    }
+
+    /// The limits of a node without a catalog.
+    fn configured_limits(&self) -> SessionLimits {
+        SessionLimits { sessions_max: self.context.config().sessions_max, bytes_max: u64::MAX }
     }
 
     async fn send_as(
@@ -176,7 +187,7 @@ impl Router {
 
         match change {
             Change::Write(data) => {
-                let is_checked = self.local.has_checked_commands();
+                let is_checked = self.local.checks_commands_of(key);
                 Write { key, data, token: Some(token), is_checked }.encode(&self.buffers)
             }
             Change::DeleteUpTo(end) => {

@@ -12,7 +12,9 @@ use crate::environment::Operation;
 use crate::error::RequestError;
 use crate::local::ShortQuery;
 use crate::partition::{Query, Reply, Write, key_of_request};
+use crate::problem::Problem;
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
 
@@ -23,28 +25,31 @@ impl Router {
         data: &[u8],
         limit: Option<TimeLimit>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        let is_checked = self.local.has_checked_commands();
+        let is_checked = self.local.checks_commands_of(key);
         let encoded = Write { key, data, token: None, is_checked }.encode(&self.buffers);
 
-        if is_checked || !self.local.has_catalog() {
+        if is_checked {
             Operation::new(self.request(None, encoded, limit))
         } else {
             Operation::new(self.write_in_known_format(encoded, limit))
         }
     }
 
-    /// Sends an unchecked command, or its checked form if the cluster turns out to support that.
+    /// Sends an unchecked command, or its checked form if its partition turns out to support that.
     async fn write_in_known_format(
         self: Arc<Self>,
         mut encoded: Bytes,
         limit: Option<TimeLimit>,
     ) -> Result<Bytes, RequestError> {
         let limit = self.limit_or_default(limit, self.instant());
+        let key = key_of_request(&encoded);
         if !self.may_serve() {
             Box::pin(self.wait_until_served(encoded.len(), limit)).await?;
+        } else if !self.local.has_catalog() && !self.local.command_rules().is_decided(key) {
+            Box::pin(self.wait_for_command_rules(key, encoded.len(), limit)).await?;
         }
 
-        if self.local.has_checked_commands() {
+        if self.local.checks_commands_of(key) {
             let unchecked = Write::decode(&encoded).expect("this node has encoded the command");
             encoded = Write { is_checked: true, ..unchecked }.encode(&self.buffers);
         }
@@ -59,6 +64,29 @@ impl Router {
     ) -> Result<Arc<Manifest>, RequestError> {
         let manifest = self.wait_for_manifest(&mut self.request_attempts(limit, bytes, false)).await;
         manifest.inspect_err(|error| self.note_failure(error))
+    }
+
+    /// Waits until a node without a catalog knows whether the commands for `key` are checked.
+    pub(super) async fn wait_for_command_rules(
+        &self,
+        key: &[u8],
+        bytes: usize,
+        limit: TimeLimit,
+    ) -> Result<(), RequestError> {
+        let rules = self.local.command_rules();
+        let mut attempts = self.request_attempts(limit, bytes, false);
+
+        while !rules.is_decided(key) {
+            if let Some(problem) = self.membership.permanent_failure() {
+                return Err(problem.into_failed());
+            }
+            rules.request_decision(key);
+
+            let details = "this node has not reached the partition's leader; the first partition is created only when \
+                           all of its members run";
+            attempts.pause_without_refresh(Problem::new(Cause::NotReady, details)).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn read(

@@ -88,6 +88,8 @@ fn the_client_of_a_dropped_request_is_never_used_again() {
     let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
     let router =
         Router::new(node, local, Arc::new(OneSleep::default()), PartitionConfig::default(), Duration::from_secs(5));
+    router.local.command_rules().note_unchecked(&KeyRange::default());
+
     for _ in 0..3 {
         let change = once::Change::Write("1".into());
         let write = router.send_exactly_once("a".into(), change, router.limit_after(Duration::from_secs(30)));

@@ -218,8 +218,8 @@ pub struct Request<'a> {
     /// its position.
     pub position: LogPosition,
     /// Whether the request can fail alone. This is false only for a command that was proposed before all nodes ran
-    /// version 0.2.0, and for the commands of a `PartitionedNode`. Such a command must have the effect that it has on
-    /// version 0.1.5, because another replica may have applied it there.
+    /// version 0.2.0. Such a command must have the effect that it has on version 0.1.5, because another replica may
+    /// have applied it there.
     pub is_checked: bool,
     /// Receives the hash of a command's writes. It travels with the request, so that it passes through any wrapper.
     pub(crate) writes: Option<&'a AtomicU64>,

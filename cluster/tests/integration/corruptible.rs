@@ -52,6 +52,7 @@ pub(crate) struct Faults {
     pub(crate) slow_checksum_steps: usize,
     pub(crate) slow_checksums_started: usize,
     pub(crate) queries: usize,
+    pub(crate) checked_commands: usize,
     pub(crate) checksums: usize,
     /// The simulated time of each measurement.
     pub(crate) measuring_time: Duration,
@@ -315,6 +316,7 @@ struct Batch<'a> {
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
         self.store.check(command.key == KEY)?;
+        self.store.faults().checked_commands += usize::from(command.is_checked);
         if self.store.faults().bad_command.is_some_and(|bad| command.data == bad) {
             return Err(StoreErrorKind::BadCommand.error("the amount is not a number"));
         }

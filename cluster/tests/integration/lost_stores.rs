@@ -104,8 +104,9 @@ fn a_node_without_a_catalog_copies_its_replicas_into_an_emptied_or_older_store()
 
     let store = store_with_data();
     let mut node = start(1, &store);
-    let older = store.copy();
     let others = [2, 3].map(|id| start(id, &store_with_data()));
+    wait_until("node 1 has the first partition", || !node.local_partitions().is_empty());
+    let older = store.copy();
     others[0].split(&others[0].route(b"").unwrap(), "m", GroupId(3)).wait().unwrap();
     others[0].propose_exactly_once("pear", "ish").wait().unwrap();
     wait_until("node 1 has the write", || has_value(&store));

@@ -1,10 +1,14 @@
 //! Splits and merges without a catalog.
 
+use crate::corruptible::{CorruptibleStore, KEY};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{OperationError, PartitionConfig, PartitionedNode, Rejection, RequestError};
+use raftyard_node::errors::Cause;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{GroupId, Node, NodeId, ReplicaId};
+use raftyard_node::{
+    Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, Responses, StateMachine,
+};
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
@@ -89,6 +93,7 @@ fn a_stale_split_refreshes_the_route() {
             .unwrap()
     });
     let all = nodes[1].route(b"f").unwrap();
+    wait_until("node 2 has its replica", || nodes[1].group(first.group).status().wait().is_ok());
     wait_until("node 2 has left", || {
         for node in &nodes {
             let _ = node.group(first.group).change_membership(vec![MemberChange::Remove(ReplicaId(2))], "").wait();
@@ -115,4 +120,179 @@ fn a_split_that_meets_a_full_mailbox_is_retryable() {
         split.wait().err().filter(|error| !matches!(error, OperationError::Rejected(_)))
     });
     assert!(error.is_retryable(), "{error}");
+}
+
+const FIRST: GroupId = GroupId(2);
+const BAD: &str = "ten";
+
+fn first_on(nodes: [u64; 3]) -> GroupConfig {
+    let members = nodes.map(|id| Member { replica: ReplicaId(id), node: NodeId(id) });
+    GroupConfig { group: FIRST, configuration: Configuration::new(members.into()).unwrap(), preferred_leader: None }
+}
+
+fn start(network: &TestCluster, id: u64, first: &GroupConfig, store: &CorruptibleStore) -> Node {
+    Node::open_partitions(network.builder(NodeId(id)), PartitionConfig::default(), first, store.clone()).unwrap()
+}
+
+/// Like release 0.1.5, this node reports whether it has a group, but does not reply to the question about commands.
+fn start_without_partitions(network: &TestCluster, id: u64) -> Node {
+    struct Unused;
+
+    impl StateMachine for Unused {
+        fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+    }
+
+    network.open(NodeId(id), |_| Unused)
+}
+
+/// Starts nodes 1 to 3, and writes "x" to [`KEY`] on all of them.
+fn start_three(network: &TestCluster) -> ([Node; 3], [CorruptibleStore; 3]) {
+    let stores = [(); 3].map(|()| CorruptibleStore::default());
+    let nodes = [1, 2, 3].map(|id| start(network, id, &first_on([1, 2, 3]), &stores[id as usize - 1]));
+
+    nodes[0].propose_exactly_once(KEY, "x").wait().unwrap();
+    wait_until("all nodes have the write", || stores.iter().all(|store| !store.inner.pairs().is_empty()));
+    (nodes, stores)
+}
+
+#[track_caller]
+fn assert_no_second_partition(empty: &[Node]) {
+    let result = empty[0].with_timeout(Duration::from_secs(3)).propose(KEY, "lost").wait();
+
+    assert!(matches!(result, Err(RequestError::Unavailable(_))), "{result:?}");
+    assert!(empty.iter().all(|node| node.local_partitions().is_empty()));
+}
+
+#[track_caller]
+fn assert_fails_alone(node: &Node) {
+    let error = node.propose_exactly_once(KEY, BAD).wait().unwrap_err();
+    assert_eq!(error.root_cause(), Cause::CommandFailed, "{error}");
+}
+
+#[test]
+fn an_emptied_majority_creates_no_second_partition() {
+    let network = TestCluster::new(3);
+    let first = first_on([1, 2, 3]);
+    let (nodes, stores) = start_three(&network);
+    drop(nodes);
+
+    let emptied = [2, 3].map(|id| {
+        network.erase_disk(NodeId(id));
+        start(&network, id, &first, &CorruptibleStore::default())
+    });
+    assert_no_second_partition(&emptied);
+
+    let survivor = start(&network, 1, &first, &stores[0]);
+    assert_no_second_partition(&emptied);
+
+    // Now only the store shows that the partition exists.
+    drop((survivor, emptied));
+    (1..=3).for_each(|id| network.erase_disk(NodeId(id)));
+    let _survivor = start(&network, 1, &first, &stores[0]);
+    assert_no_second_partition(&[2, 3].map(|id| start(&network, id, &first, &CorruptibleStore::default())));
+}
+
+#[test]
+fn new_nodes_that_replace_a_majority_in_the_first_members_create_no_second_partition() {
+    let network = TestCluster::new(5);
+    let _old = start_three(&network);
+
+    let first = first_on([1, 4, 5]);
+    assert_no_second_partition(&[4, 5].map(|id| start(&network, id, &first, &CorruptibleStore::default())));
+}
+
+#[test]
+fn a_bad_command_fails_alone_from_the_start_and_after_a_split_and_a_restart_without_one_member() {
+    let network = TestCluster::new(3);
+    let first = first_on([1, 2, 3]);
+    let stores = [(); 3].map(|()| CorruptibleStore::default());
+    stores.iter().for_each(|store| store.faults().bad_command = Some(BAD));
+    let open = |id: u64| start(&network, id, &first, &stores[id as usize - 1]);
+
+    let nodes = [1, 2, 3].map(open);
+    let error = nodes[2].propose(KEY, BAD).wait().unwrap_err();
+    assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::CommandFailed, "{error}");
+
+    nodes[0].split(&nodes[0].route(b"").unwrap(), "m", GroupId(3)).wait().unwrap();
+    wait_until("all nodes have the child", || nodes.iter().all(|node| node.local_partitions().len() == 2));
+    drop(nodes);
+
+    let nodes = [1, 2].map(open);
+    nodes.iter().for_each(assert_fails_alone);
+    assert_eq!(nodes[0].propose_exactly_once(KEY, "x").wait().unwrap(), "x");
+}
+
+#[test]
+fn a_replica_that_is_alone_in_failing_a_command_is_quarantined() {
+    let (nodes, stores) = start_three(&TestCluster::new(3));
+    stores[1].faults().bad_command = Some(BAD);
+
+    // The result depends on which node leads.
+    let _ = nodes[0].propose_exactly_once(KEY, BAD).wait();
+
+    wait_until("node 2 is quarantined", || !nodes[1].quarantined_partitions().is_empty());
+    assert!(nodes[0].quarantined_partitions().is_empty() && nodes[2].quarantined_partitions().is_empty());
+    assert_eq!(nodes[1].read(KEY, "").wait().unwrap(), "xten");
+}
+
+#[test]
+fn commands_are_checked_only_after_every_member_has_confirmed_its_release() {
+    let network = TestCluster::new(3);
+    let old = start_without_partitions(&network, 3);
+
+    let first = first_on([1, 2, 3]);
+    let stores = [(); 3].map(|()| CorruptibleStore::default());
+    let nodes = [1, 2].map(|id| start(&network, id, &first, &stores[id as usize - 1]));
+    for node in &nodes {
+        node.propose_exactly_once(KEY, "x").wait().unwrap();
+        node.propose(KEY, "x").wait().unwrap();
+    }
+    assert!(stores.iter().all(|store| store.faults().checked_commands == 0));
+
+    drop(old);
+    let upgraded = start(&network, 3, &first, &stores[2]);
+    wait_until("the commands are checked", || {
+        nodes[0].propose_exactly_once(KEY, "x").wait().unwrap();
+        stores[2].faults().checked_commands > 0
+    });
+
+    stores.iter().for_each(|store| store.faults().bad_command = Some(BAD));
+    nodes.iter().chain([&upgraded]).for_each(assert_fails_alone);
+}
+
+#[test]
+fn a_first_member_that_starts_after_a_membership_change_joins() {
+    let network = TestCluster::new(3);
+    let late = start_without_partitions(&network, 3);
+
+    let first = first_on([1, 2, 3]);
+    let nodes = [1, 2].map(|id| start(&network, id, &first, &CorruptibleStore::default()));
+    nodes[0].propose_exactly_once(KEY, "x").wait().unwrap();
+    change_members(&nodes, MemberChange::PreferLeader(ReplicaId(2)));
+
+    drop(late);
+    let store = CorruptibleStore::default();
+    let _late = start(&network, 3, &first, &store);
+    wait_until("node 3 has the data", || !store.inner.pairs().is_empty());
+}
+
+#[test]
+fn a_dispute_ends_when_the_program_removes_one_side() {
+    let network = TestCluster::new(2);
+    let first = network.group_of_all(FIRST);
+    let stores = [(); 2].map(|()| CorruptibleStore::default());
+    stores[1].faults().bad_command = Some(BAD);
+
+    let nodes = [1, 2].map(|id| start(&network, id, &first, &stores[id as usize - 1]));
+    let _ = nodes[0].propose_exactly_once(KEY, BAD).wait();
+    wait_until("both are disputed", || nodes.iter().all(|node| !node.quarantined_partitions().is_empty()));
+
+    change_members(&nodes, MemberChange::Remove(ReplicaId(2)));
+    wait_until("node 1 is released", || nodes[0].quarantined_partitions().is_empty());
+    assert_eq!(nodes[0].read(KEY, "").wait().unwrap(), BAD);
+}
+
+fn change_members(nodes: &[Node], change: MemberChange) {
+    let succeeds = |node: &Node| node.group(FIRST).change_membership(vec![change], "").wait().is_ok();
+    wait_until("the change", || nodes.iter().any(succeeds));
 }

@@ -32,15 +32,16 @@ pub(crate) struct Capture<'a> {
 
 impl<'a> Capture<'a> {
     /// Captures the keys that the first partition of `range` has in that range. The cluster must have format 3. A store
-    /// may need long for the view of a large partition, so its timeout is extended while a majority works.
+    /// may need long for the view of a large partition, so its timeout is extended while the catalog shows
+    /// that a majority works.
     pub(crate) async fn take(
-        catalog: &'a CatalogClient,
+        catalog: Option<&CatalogClient>,
         groups: &'a GroupClient,
         range: &KeyRange,
         content: Content,
         timeout: Duration,
     ) -> Result<Capture<'a>, RequestError> {
-        let context = catalog.context();
+        let context = groups.context();
         let started = context.now();
         let command = encode(&Command::Capture { range: range.clone(), content, nonce: context.environment().nonce() });
 
@@ -51,7 +52,10 @@ impl<'a> Capture<'a> {
             let result = attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await;
             explain_stop(groups, &range.start, result).await
         };
-        let reply = catalog.repeat_while_slow(&range.start, request).await?;
+        let reply = match catalog {
+            Some(catalog) => catalog.repeat_while_slow(&range.start, request).await?,
+            None => request().await?,
+        };
         let Reply::Captured(record, index) = reply else { return Err(unexpected(&reply)) };
 
         let duration = context.now().saturating_sub(started);

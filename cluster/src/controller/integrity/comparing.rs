@@ -54,20 +54,25 @@ impl Auditor {
         group: GroupId,
         timeout: Duration,
     ) -> Option<Verification> {
-        self.verify_within(catalog, group, Limit::Fixed(timeout)).await
+        self.verify_within(Some(catalog), group, Limit::Fixed(timeout)).await
     }
 
     /// Like `verify`, but a replica that lags delays the result only briefly, unless there were earlier attempts.
     pub(super) async fn verify_in_background(
         &self,
-        catalog: &CatalogClient,
+        catalog: Option<&CatalogClient>,
         group: GroupId,
         attempts: u32,
     ) -> Option<Verification> {
         self.verify_within(catalog, group, Limit::AfterAttempts(attempts)).await
     }
 
-    async fn verify_within(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Verification> {
+    async fn verify_within(
+        &self,
+        catalog: Option<&CatalogClient>,
+        group: GroupId,
+        limit: Limit,
+    ) -> Option<Verification> {
         let comparison = self.compare(catalog, group, limit).await?;
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
@@ -79,11 +84,11 @@ impl Auditor {
     }
 
     /// Runs the requested comparisons. A comparison can take minutes, so the partition's visit must not wait for it.
-    pub(in crate::controller) async fn run_comparisons(&self, catalog: &CatalogClient) {
+    pub(in crate::controller) async fn run_comparisons(&self, catalog: Option<&CatalogClient>) {
         join(self.run_queue(catalog), self.run_inquiries(catalog)).await;
     }
 
-    async fn run_queue(&self, catalog: &CatalogClient) {
+    async fn run_queue(&self, catalog: Option<&CatalogClient>) {
         let run = |(group, attempts)| async move {
             let comparison = self.compare(catalog, group, Limit::AfterAttempts(attempts)).await;
             self.state().comparing.remove(&group);
@@ -122,7 +127,7 @@ impl Auditor {
         self.local.activities().wake(group);
     }
 
-    async fn compare(&self, catalog: &CatalogClient, group: GroupId, limit: Limit) -> Option<Comparison> {
+    async fn compare(&self, catalog: Option<&CatalogClient>, group: GroupId, limit: Limit) -> Option<Comparison> {
         self.status_of(group).await.filter(|status| status.role == RoleName::Leader)?;
 
         let start = self.local.hosted(group)?.record.descriptor.range.start.clone();
@@ -154,7 +159,9 @@ impl Auditor {
 
         // After a failure, a listed replica stays disputed, which causes another comparison.
         let judged: Vec<_> = comparison.marks().map(|(member, _)| member.replica).collect();
-        let _ = catalog.unlist(group, &judged).await;
+        if let Some(catalog) = catalog {
+            let _ = catalog.unlist(group, &judged).await;
+        }
 
         Some(comparison)
     }
@@ -169,13 +176,13 @@ pub(in crate::controller) async fn rule_by_comparison_with(
     chosen: NodeId,
 ) -> Result<Vec<(NodeId, Ruling)>, OperationError> {
     let timeout = catalog.context().request_timeout();
-    let capture = Capture::take(catalog, groups, &partition.range, Content::Checksum, timeout).await?;
+    let capture = Capture::take(Some(catalog), groups, &partition.range, Content::Checksum, timeout).await?;
     if capture.record.descriptor.range != partition.range {
         return Err(Rejection::Stale(partition.group).into());
     }
 
     let members = &capture.record.members.configuration;
-    let read_member = |member: &Member| read(catalog, groups.network(), &capture, *member, Limit::Fixed(timeout));
+    let read_member = |member: &Member| read(Some(catalog), groups.network(), &capture, *member, Limit::Fixed(timeout));
     let readings = join_all(members.members().iter().map(read_member)).await;
 
     let reading_of = |node| readings.iter().find(|reading| reading.member.node == node);
@@ -198,7 +205,7 @@ pub(in crate::controller) fn explain_missing_voter(group: GroupId, node: NodeId)
 }
 
 async fn read(
-    catalog: &CatalogClient,
+    catalog: Option<&CatalogClient>,
     network: &Network,
     capture: &Capture<'_>,
     member: Member,
@@ -208,10 +215,11 @@ async fn read(
     let mut reading = Reading { member, is_voter, mark: None, digest: Digest::Missing };
 
     // The repair of a failed node's partitions must not wait long for that node each time.
-    let intervals = if catalog.view().is_troubled(member.node) { 1 } else { PATIENCE };
+    let is_troubled = catalog.is_some_and(|catalog| catalog.view().is_troubled(member.node));
+    let intervals = if is_troubled { 1 } else { PATIENCE };
     let patience = match limit {
         Limit::Fixed(timeout) => timeout,
-        Limit::AfterAttempts(attempts) => catalog.context().poll_interval() * (intervals << attempts),
+        Limit::AfterAttempts(attempts) => network.context().poll_interval() * (intervals << attempts),
     };
 
     let Some(condition) = capture.wait_for(member, patience).await else { return reading };

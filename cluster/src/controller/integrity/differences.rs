@@ -97,7 +97,7 @@ impl Auditor {
         observations.collect()
     }
 
-    pub(super) async fn run_inquiries(&self, catalog: &CatalogClient) {
+    pub(super) async fn run_inquiries(&self, catalog: Option<&CatalogClient>) {
         let run = |(group, other)| async move {
             let verification = self.request_verification(catalog, group).await;
             self.note_verification(group, other, verification.as_ref());
@@ -106,7 +106,7 @@ impl Auditor {
         self.inquiries.1.stream().for_each_concurrent(INQUIRIES_MAX, run).await;
     }
 
-    async fn request_verification(&self, catalog: &CatalogClient, group: GroupId) -> Option<Verification> {
+    async fn request_verification(&self, catalog: Option<&CatalogClient>, group: GroupId) -> Option<Verification> {
         let leader = self.status_of(group).await?.leader?;
         let attempts = self.state().inquiries.get(&group)?.attempts;
         if leader == self.context.node_id() {

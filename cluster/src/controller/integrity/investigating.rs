@@ -135,7 +135,7 @@ impl Investigator {
 
         let range = &record.descriptor.range;
         let capture =
-            Capture::take(&self.catalog, &self.groups, range, content, context.request_timeout()).await.ok()?;
+            Capture::take(Some(&self.catalog), &self.groups, range, content, context.request_timeout()).await.ok()?;
         if capture.record.descriptor.range != *range {
             return None;
         }

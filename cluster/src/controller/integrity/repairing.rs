@@ -94,7 +94,7 @@ impl Auditor {
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
         });
 
-        let needs_comparison = has_undecided && self.local.is_established();
+        let needs_comparison = has_undecided && self.local.can_compare();
         if needs_comparison {
             self.request_comparison(status.group);
         }

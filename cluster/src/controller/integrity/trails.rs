@@ -3,7 +3,6 @@
 //! One call covers all partitions of a leader's node. A node whose partitions are idle sends nothing.
 
 use crate::codec::{Tagged, decode, encode};
-use crate::controller::client::CatalogClient;
 use crate::controller::messages::{Message, TrailsReply};
 use crate::local::{Excerpts, LocalGroups, ReplicaIntegrity};
 use crate::router::Network;
@@ -18,12 +17,12 @@ const REPORT_INTERVALS: u32 = 4;
 const KEPT_FOR: u32 = 30;
 
 pub(in crate::controller) async fn report_trails(
-    catalog: &CatalogClient,
     network: &Network,
     local: &LocalGroups,
     integrity: &ReplicaIntegrity,
+    message_bytes: usize,
 ) {
-    let context = catalog.context();
+    let context = network.context();
     let trails = integrity.trails();
 
     for round in (1..=KEPT_FOR).cycle() {
@@ -31,8 +30,8 @@ pub(in crate::controller) async fn report_trails(
         context.sleep(context.poll_interval() * REPORT_INTERVALS).await;
 
         let by_leader = group_by_leader(local, trails.uncompared());
-        join_all(by_leader.into_iter().map(|(leader, groups)| report_to(catalog, network, integrity, leader, groups)))
-            .await;
+        let report = |(leader, groups)| report_to(network, integrity, leader, groups, message_bytes);
+        join_all(by_leader.into_iter().map(report)).await;
 
         if round == KEPT_FOR {
             trails.shorten();
@@ -76,18 +75,18 @@ fn group_by_leader(local: &LocalGroups, groups: Vec<GroupId>) -> BTreeMap<NodeId
 }
 
 async fn report_to(
-    catalog: &CatalogClient,
     network: &Network,
     integrity: &ReplicaIntegrity,
     leader: NodeId,
     mut groups: VecDeque<GroupId>,
+    message_bytes: usize,
 ) {
     let trails = integrity.trails();
 
     while let Some(&first) = groups.front() {
-        let excerpts = trails.excerpts(&mut groups, catalog.message_bytes());
+        let excerpts = trails.excerpts(&mut groups, message_bytes);
         let call = encode(&Message::Trails(Tagged(excerpts.clone())));
-        let reply = network.call(catalog.context().call_timeout(), leader, call).await;
+        let reply = network.call(network.context().call_timeout(), leader, call).await;
         let Some(Tagged(TrailsReply { ends })) = reply.ok().and_then(|reply| decode(&reply).ok()) else { return };
 
         // A long trail that the leader cannot compare yet must not hold up the other partitions.

@@ -47,9 +47,13 @@ fn is_deferred(local: &Local, record: &Record) -> bool {
 
 /// Installs a snapshot without data.
 fn install_empty(local: &Local, record: &Record) {
+    install_with_header(local, record, &encode(record));
+}
+
+fn install_with_header(local: &Local, record: &Record, header: &[u8]) {
     let sessions = crate::local::aux_state::AuxState::default().encode();
     let mut source = Source::new(&sessions, Some(MemoryStore::default().snapshot(&record.descriptor.range).unwrap()));
-    let Offer::Accept(mut sink) = local.offer(record.group(), &encode(record)).unwrap() else {
+    let Offer::Accept(mut sink) = local.offer(record.group(), header).unwrap() else {
         panic!("the snapshot was not accepted");
     };
     while let Some(chunk) = source.next(1024).unwrap() {
@@ -189,4 +193,25 @@ fn a_source_that_hangs_when_it_is_accepted_or_dropped_is_noticed() {
     drop(source);
 
     assert_ne!(local.monitor.condition(SHORT_INTERVAL).0, NodeCondition::Hung);
+}
+
+#[test]
+fn a_snapshot_passes_on_that_commands_are_checked_and_the_previous_release_rejects_it() {
+    let record = only_partition();
+    let (group, range) = (record.group(), &record.descriptor.range);
+    let sender = node_with(1, &[&record]);
+    let header = || header_of(&sender, &record);
+
+    // Release 0.1.5 decodes every header in this way.
+    let is_accepted = |header: Bytes| decode_extended::<Record, u64>(&header).is_ok();
+    assert!(is_accepted(header()));
+
+    sender.prepare(|transaction| transaction.check_commands(group, range)).unwrap();
+    assert!(!is_accepted(header()));
+
+    let store = MemoryStore::default();
+    let load = || Local::load(NodeId(2), false, Box::new(store.clone())).unwrap().0;
+    let receiver = load();
+    install_with_header(&receiver, &record, &header());
+    assert!(receiver.checks_commands_of(b"a") && load().checks_commands_of(b"a"));
 }
