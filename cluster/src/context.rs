@@ -3,10 +3,13 @@
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, BoxFuture, Environment};
 use raftyard_node::NodeId;
+use std::any::Any;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
+
+type AnyOutput = Box<dyn Any + Send>;
 
 /// Gives no access to the node's state, so any code may use it.
 #[derive(Clone)]
@@ -63,9 +66,19 @@ impl NodeContext {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
+        let output = self.unblock_any(Box::new(move || Ok(Box::new(work()?)))).await?;
+        Ok(*output.downcast().expect("the output is that of this work"))
+    }
+
+    /// All types of output share this function, and so its channel is compiled once.
+    fn unblock_any(&self, work: Box<dyn FnOnce() -> io::Result<AnyOutput> + Send>) -> BoxFuture<io::Result<AnyOutput>> {
         let (sender, receiver) = flume::bounded(1);
-        self.environment.unblock(Box::new(move || drop(sender.send(catch_panic(work))))).await;
-        receiver.try_recv().map_err(io::Error::other)?
+        let finished = self.environment.unblock(Box::new(move || drop(sender.send(catch_panic(work)))));
+
+        Box::pin(async move {
+            finished.await;
+            receiver.try_recv().map_err(io::Error::other)?
+        })
     }
 }
 

@@ -5,6 +5,7 @@ use raftyard_testkit::layers::{Source, assert_layered, assert_module_layered, is
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
+    &["erased"],
     &["display", "identity", "job_status", "lock", "placement", "problem", "range", "reconcile"],
     &["addresses", "codec", "quarantine", "steps", "vitals"],
     &["environment", "error", "store"],

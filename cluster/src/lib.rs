@@ -51,6 +51,7 @@ mod controller;
 mod display;
 #[cfg_attr(not(feature = "simulation"), allow(unreachable_pub))]
 mod environment;
+mod erased;
 mod error;
 mod health;
 mod identity;

@@ -7,6 +7,7 @@ use crate::addresses::names::{NameTexts, Names, parse_names, stand_in};
 use crate::addresses::{Addresses, is_same_address};
 use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
 use crate::config::ClusterConfig;
+use crate::erased::OrderedMap;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
 use crate::local::{Local, NodeMetadata, Remembered};
@@ -20,7 +21,7 @@ use raftyard_node::settings::{HostPort, Resolver};
 #[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -346,12 +347,12 @@ fn load_addresses(
     let stored = metadata.manifest.as_ref().map_or(seen_names, |manifest| parse_names(&manifest.controls.names));
 
     let configured: Names = config.initial_nodes.iter().map(|node| (node.id, node.host_port())).collect();
-    let mut listed: BTreeMap<_, _> = config.initial_nodes.iter().map(|node| (node.id, node.address)).collect();
+    let mut listed: OrderedMap<_, _> = config.initial_nodes.iter().map(|node| (node.id, node.address)).collect();
     listed.extend(head.into_iter().flat_map(Head::addresses));
 
     // Before the bootstrap, only the settings have the names that belong to the stand-ins.
     let mut hosts: Vec<HostPort> = configured.values().cloned().chain(config.seeds()).collect();
-    let by_stand_in: BTreeMap<_, _> = hosts.iter().map(|host| (stand_in(host), host.clone())).collect();
+    let by_stand_in: OrderedMap<_, _> = hosts.iter().map(|host| (stand_in(host), host.clone())).collect();
     let mut names: Names =
         listed.iter().filter_map(|(node, address)| Some((*node, by_stand_in.get(address)?.clone()))).collect();
     names.extend(stored);
@@ -370,7 +371,7 @@ fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>, addre
 
     // The setting `identity` confirms that the store is the right one.
     let is_confirmed = head.is_some_and(|head| config.identity.is_some() || seeds.keys().any(|node| head.knows(*node)));
-    if is_confirmed { BTreeMap::new() } else { seeds }
+    if is_confirmed { OrderedMap::new() } else { seeds }
 }
 
 /// Returns the nodes that could show that the directories are an old copy, if this node could serve without any peer.

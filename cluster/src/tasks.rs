@@ -3,12 +3,13 @@
 //! A task runs on a dedicated thread for as long as its client keeps polling it. The task can send numbered requests
 //! to that client, whose polls carry the replies in fragments. A repeated or delayed poll has no effect.
 
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::router::Router;
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -57,7 +58,7 @@ pub(crate) struct Update {
 }
 
 #[derive(Clone, Default)]
-pub(crate) struct Tasks(Arc<Mutex<BTreeMap<u64, Arc<Task>>>>);
+pub(crate) struct Tasks(Arc<Mutex<OrderedMap<u64, Arc<Task>>>>);
 
 pub(crate) struct Task {
     state: Mutex<State>,

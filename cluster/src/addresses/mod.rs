@@ -6,15 +6,16 @@
 pub(crate) mod names;
 
 use crate::addresses::names::{Names, is_stand_in, stand_in};
+use crate::erased::OrderedMap;
 use raftyard_node::NodeId;
 use raftyard_node::cores::CoreId;
 use raftyard_node::service::{NameCache, address_of_core, check_open_files};
 use raftyard_node::settings::{HostPort, Resolver};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-type Map = BTreeMap<NodeId, SocketAddr>;
+type Map = OrderedMap<NodeId, SocketAddr>;
 
 pub(crate) struct Addresses {
     /// The application's resolver, which takes precedence.
@@ -39,7 +40,7 @@ struct State {
     /// The nodes in the settings whose replies this node awaits before it opens its replicas.
     awaited: Names,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
-    guests: Option<BTreeMap<NodeId, Vec<HostPort>>>,
+    guests: Option<OrderedMap<NodeId, Vec<HostPort>>>,
     /// The address at which this node listens, until it has been compared with its listed address.
     unchecked_listen: Option<SocketAddr>,
     /// `None` on a node without sockets.
@@ -79,7 +80,7 @@ impl Addresses {
         listed: Map,
         is_member: bool,
     ) -> Addresses {
-        let state = State { listed, guests: (!is_member).then(BTreeMap::new), ..State::default() };
+        let state = State { listed, guests: (!is_member).then(OrderedMap::new), ..State::default() };
         Addresses { preferred, cache, configured, unknown_seeds: Names::new(), state: RwLock::new(state) }
     }
 

@@ -4,19 +4,19 @@
 //! whatever DNS returns. A node with a name is therefore listed with a *stand-in*, which is a hash of that name, until
 //! the catalog's leader has resolved the name. No node dials a stand-in.
 
+use crate::erased::OrderedMap;
 use raftyard_node::NodeId;
 use raftyard_node::settings::HostPort;
-use std::collections::BTreeMap;
 use std::net::{Ipv6Addr, SocketAddr};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The upper half of `100::/64`, the discard-only prefix of RFC 6666.
 const STAND_IN_PREFIX: u128 = 0x0100_0000_0000_0000;
 
-pub(crate) type Names = BTreeMap<NodeId, HostPort>;
+pub(crate) type Names = OrderedMap<NodeId, HostPort>;
 
 /// Names as they are stored and sent.
-pub(crate) type NameTexts = BTreeMap<NodeId, String>;
+pub(crate) type NameTexts = OrderedMap<NodeId, String>;
 
 /// The result is part of a bootstrap plan, so the computation must never change.
 pub(crate) fn stand_in(name: &HostPort) -> SocketAddr {

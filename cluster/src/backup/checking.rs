@@ -5,6 +5,7 @@
 
 use super::ClusterClient;
 use crate::controller::{Capture, verify};
+use crate::erased::OrderBy;
 use crate::local::{Digest, Fingerprint};
 use crate::partition::Content;
 use crate::quarantine::Mark;
@@ -79,7 +80,7 @@ impl<'a> Check<'a> {
         let leader = cluster.groups.routes().locate_group(capture.record.group()).and_then(|to| to.leader);
 
         let mut unasked: VecDeque<Member> = capture.record.members.configuration.voters().collect();
-        unasked.make_contiguous().sort_by_cached_key(|voter| {
+        unasked.make_contiguous().order_by_key(|voter| {
             let failures = tried.iter().filter(|node| **node == voter.node).count();
             (failures, Some(voter.node) != leader, cluster.catalog.view().is_troubled(voter.node))
         });

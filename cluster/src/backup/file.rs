@@ -11,12 +11,12 @@
 use super::{Backup, BackupError};
 use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::controller::WINDOW_CHUNKS;
+use crate::erased::OrderedMap;
 use crate::identity::ClusterId;
 use crate::range::KeyRange;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 const MAGIC_1: &[u8] = b"raftyard cluster backup 1\n";
@@ -68,12 +68,12 @@ pub(super) struct Part {
 pub(super) struct Contents {
     pub(super) header: Header,
     /// The complete snapshots, by their first keys.
-    pub(super) parts: BTreeMap<Bytes, Part>,
+    pub(super) parts: OrderedMap<Bytes, Part>,
     /// The offset after the last complete snapshot. A writer can continue there.
     pub(super) length: u64,
     /// The highest generation of the cluster when the backup was complete, or zero if it is unknown.
     pub(super) generation: u64,
-    open: BTreeMap<u8, Part>,
+    open: OrderedMap<u8, Part>,
 }
 
 pub(super) struct Writer<W> {

@@ -1,10 +1,10 @@
 //! The backups and restores that run on this node, with their progress.
 
 use super::BackupError;
+use crate::erased::OrderedMap;
 use crate::job_status::{JobKind, JobStatus, ListJobs};
 use crate::lock::lock;
 use futures_lite::FutureExt;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 #[derive(Clone, Default)]
@@ -14,7 +14,7 @@ pub(crate) struct Jobs(Arc<Mutex<Listing>>);
 struct Listing {
     last_id: u64,
     /// Dropping a sender cancels its job.
-    running: BTreeMap<u64, (JobStatus, Option<flume::Sender<()>>)>,
+    running: OrderedMap<u64, (JobStatus, Option<flume::Sender<()>>)>,
 }
 
 /// A job is listed until this value is dropped.

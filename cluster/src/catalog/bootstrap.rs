@@ -3,12 +3,13 @@
 use super::{CATALOG, Catalog, Entry, Head, NodeRecord};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, NodeSpec};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::partition::{INITIAL_POSITION, Members};
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Everything that determines the first catalog of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -125,13 +126,13 @@ impl Head {
 /// Orders the nodes so that neighbours are in different zones where possible, whatever order the settings list them in.
 pub(crate) fn alternate_zones(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
     let mut ring: Vec<&NodeSpec> = nodes.iter().collect();
-    ring.sort_by_key(|node| node.id);
-    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    ring.order_by_key(|node| node.id);
+    let mut counts: OrderedMap<&str, usize> = OrderedMap::new();
     let mut ranked: Vec<_> = ring
         .into_iter()
         .map(|node| (*counts.entry(&node.zone).and_modify(|count| *count += 1).or_default(), node))
         .collect();
-    ranked.sort_by_key(|(rank, node)| (*rank, &node.zone));
+    ranked.order_by_key(|(rank, node)| (*rank, &node.zone));
     ranked.into_iter().map(|(_, node)| node.clone().without_name()).collect()
 }
 

@@ -1,8 +1,9 @@
 //! The operator's decisions that steer the scheduler. They are part of the catalog's manifest.
 
+use crate::erased::{OrderBy, OrderedMap};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Maximum number of runs of consecutive group ids whose boundaries are kept. Every node receives them with each change of the catalog.
@@ -14,7 +15,7 @@ pub(crate) struct Controls {
     pub(crate) maintenance: BTreeSet<NodeId>,
     pub(crate) kept: Boundaries,
     /// The `host:port` of each node whose address is a DNS name.
-    pub(crate) names: BTreeMap<NodeId, String>,
+    pub(crate) names: OrderedMap<NodeId, String>,
 }
 
 /// A set of boundaries between partitions. A partition's first key never changes, so its group id names the boundary at its start.
@@ -55,7 +56,7 @@ impl Boundaries {
 
     fn from_runs(mut runs: Vec<Range<u64>>) -> Boundaries {
         runs.retain(|run| !run.is_empty());
-        runs.sort_unstable_by_key(|run| run.start);
+        runs.order_by_key(|run| run.start);
         runs.dedup_by(|next, kept| {
             let touches = next.start <= kept.end;
             kept.end = if touches { kept.end.max(next.end) } else { kept.end };

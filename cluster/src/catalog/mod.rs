@@ -16,6 +16,7 @@ pub(crate) use nodes::{NodeChange, NodeRecord};
 pub(crate) use restore::{Claim, Restore};
 
 use crate::codec::{decode, encode};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::error::Rejection;
 use crate::identity::ClusterId;
 use crate::partition::Members;
@@ -26,7 +27,7 @@ use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 
@@ -43,7 +44,7 @@ pub(crate) struct Head {
     /// The lowest group id that has not been allocated.
     pub(crate) next_group: u64,
     pub(crate) replicas: usize,
-    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
+    pub(crate) nodes: OrderedMap<NodeId, NodeRecord>,
     /// The ids that are never used again. A node that a recovery has expelled may still be in `nodes` too.
     pub(crate) removed: BTreeSet<NodeId>,
     /// The members of the catalog's group.
@@ -126,7 +127,7 @@ pub(crate) struct Catalog {
     pub(crate) last_listed: u64,
     /// No promise was withdrawn after this version. It is not stored.
     pub(crate) last_withdrawal: u64,
-    by_version: BTreeMap<u64, GroupId>,
+    by_version: OrderedMap<u64, GroupId>,
 }
 
 impl Versioned for Entry {
@@ -209,7 +210,7 @@ impl Entry {
 /// The nodes of a group's voters, its preferred leader first.
 fn current_nodes(members: &Members) -> Vec<NodeId> {
     let mut nodes: Vec<NodeId> = members.configuration.voters().map(|voter| voter.node).collect();
-    nodes.sort_by_key(|node| Some(*node) != members.configuration.preferred_leader());
+    nodes.order_by_key(|node| Some(*node) != members.configuration.preferred_leader());
     nodes
 }
 

@@ -3,13 +3,13 @@
 use super::instance::{Capture, Instance, Responses, Sink};
 use super::outcome::{Checked, Rule, blame, quote, require};
 use super::workload::{Call, Part, Shard, range_of};
+use crate::erased::OrderedMap;
 use crate::range::Descriptor;
 use crate::store::error::StoreErrorKind;
 use crate::store::events::PartitionEvent;
 use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::machine::Checksum;
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Instance for Partitions {
     }
 
     fn offsets(&self, shards: &[Shard]) -> Checked<Option<Vec<usize>>> {
-        let mut stored = BTreeMap::new();
+        let mut stored = OrderedMap::new();
         for (key, value) in self.0.records()? {
             require!(!stored.contains_key(&key), None, "records returns the key {} twice", quote(&key));
             stored.insert(key, value);

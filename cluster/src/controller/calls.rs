@@ -11,11 +11,12 @@ use super::survey::NodeReporter;
 use super::{command_rules, merging, mismatches, presync, survey};
 use crate::codec::{Tagged, encode, starts_with_variant};
 use crate::context::NodeContext;
+use crate::erased::concurrent;
 use crate::local::{LocalGroups, ReplicaIntegrity, Storage};
 use crate::router::{Envelope, GroupClient, Network, NodeViews, decline_request};
 use bytes::Bytes;
 use futures_util::future::join4;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream;
 use raftyard_node::calls::Call;
 use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
@@ -81,13 +82,13 @@ impl CallServer {
 
         let calls = stream::unfold(self.node.calls(), |calls| async move { Some((calls.next().await?, calls)) });
         let dispatch =
-            async move { calls.for_each_concurrent(CALLS_MAX, |call| self.dispatch(call, &syncs, &relays)).await };
+            async move { concurrent::for_each(calls, CALLS_MAX, |call| self.dispatch(call, &syncs, &relays)).await };
 
         let relayed = stream::unfold(relayed, |relayed: flume::Receiver<_>| async move {
             Some((relayed.recv_async().await.ok()?, relayed))
         });
         let relay =
-            async { relayed.for_each_concurrent(RELAYS_MAX, |(envelope, call)| self.relay(envelope, call)).await };
+            async { concurrent::for_each(relayed, RELAYS_MAX, |(envelope, call)| self.relay(envelope, call)).await };
 
         join4(dispatch, relay, presync::serve(&self.node, &self.storage, waiting), self.importer.run()).await;
     }

@@ -15,6 +15,7 @@ use crate::problem::Problem;
 use crate::router::{GroupClient, MembershipTracker, NodeViews, OUT_OF_CONTACT, Payload, decode_reply, uncertain};
 use crate::routes::SharedRoutes;
 use crate::settings::SharedSettings;
+use futures_util::future::BoxFuture;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::BTreeSet;
@@ -152,24 +153,43 @@ impl CatalogClient {
     }
 
     /// Waits until `check` returns a value for the copy. Returns `None` early if the node stops or is removed.
-    pub(crate) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
-        let mut backoff = self.context.backoff(timeout);
+    pub(crate) async fn wait_for<T: Send>(
+        &self,
+        timeout: Duration,
+        mut check: impl FnMut(&View) -> Option<T> + Send,
+    ) -> Option<T> {
+        let mut found = None;
+        let mut is_found = |view: &View| {
+            found = check(view);
+            found.is_some()
+        };
 
-        loop {
-            let found = check(&self.view());
-            if found.is_some() || self.membership.permanent_failure().is_some() {
-                return found;
-            }
+        self.wait_until(timeout, &mut is_found).await;
+        found
+    }
 
-            self.membership.request_refresh();
-            if !backoff.pause().await {
-                return None;
+    fn wait_until<'a>(
+        &'a self,
+        timeout: Duration,
+        is_done: &'a mut (dyn FnMut(&View) -> bool + Send),
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut backoff = self.context.backoff(timeout);
+
+            while !is_done(&self.view()) && self.membership.permanent_failure().is_none() {
+                self.membership.request_refresh();
+                if !backoff.pause().await {
+                    return;
+                }
             }
-        }
+        })
     }
 
     /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
-    pub(crate) async fn with_current_view<T>(&self, read: impl Fn(&View, &Head) -> T) -> Result<T, RequestError> {
+    pub(crate) async fn with_current_view<T: Send>(
+        &self,
+        read: impl Fn(&View, &Head) -> T + Sync,
+    ) -> Result<T, RequestError> {
         let asked_at = self.context.now();
 
         let check = |view: &View| {
@@ -187,61 +207,71 @@ impl CatalogClient {
     }
 
     /// Returns a manifest that includes every earlier change. Waits until the cluster is established.
-    pub(crate) async fn current_manifest(&self) -> Result<Arc<Manifest>, OperationError> {
-        self.with_current_view(|_, _| ()).await?;
+    pub(crate) fn current_manifest(&self) -> BoxFuture<'_, Result<Arc<Manifest>, OperationError>> {
+        Box::pin(async move {
+            self.with_current_view(|_, _| ()).await?;
 
-        let established = |_: &View| self.manifest().filter(|manifest| manifest.is_established());
-        self.wait_for(self.context.request_timeout(), established).await.ok_or_else(|| {
-            match self.membership.permanent_failure() {
-                Some(problem) => problem.into_failed().into(),
-                None => Rejection::UpgradeIncomplete.into(),
-            }
+            let established = |_: &View| self.manifest().filter(|manifest| manifest.is_established());
+            self.wait_for(self.context.request_timeout(), established).await.ok_or_else(|| {
+                match self.membership.permanent_failure() {
+                    Some(problem) => problem.into_failed().into(),
+                    None => Rejection::UpgradeIncomplete.into(),
+                }
+            })
         })
     }
 
     /// Proposes a command to the catalog, and returns its result.
-    pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
-        let mut attempts = self.groups.attempts(timeout, true);
+    pub(crate) fn command<'a>(
+        &'a self,
+        command: &'a Command,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<u64, OperationError>> {
+        Box::pin(async move {
+            let mut attempts = self.groups.attempts(timeout, true);
 
-        loop {
-            let identity = self.manifest().map(|manifest| manifest.identity);
-            let encoded = command.encode(identity);
+            loop {
+                let identity = self.manifest().map(|manifest| manifest.identity);
+                let encoded = command.encode(identity);
 
-            // If the catalog has moved to other nodes, the polls find its leader.
-            let nodes: Option<Arc<[NodeId]>> =
-                self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
-            let Some(nodes) = nodes else {
-                let details = "this node has not read the catalog yet";
-                attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
-                continue;
-            };
-
-            let locate = |routes: &SharedRoutes| Some(routes.locked().destination(CATALOG, Arc::clone(&nodes)));
-            let reply = attempts.send(&locate, &|_| Payload::Propose(encoded.clone())).await?;
-            let result: Result<u64, Rejection> = decode_reply(&reply)?;
-            self.membership.request_refresh();
-
-            match result {
-                Err(Rejection::OtherCluster) if identity.is_none() => {
-                    let details = "this node has not learned the cluster's identity yet";
+                // If the catalog has moved to other nodes, the polls find its leader.
+                let nodes: Option<Arc<[NodeId]>> =
+                    self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
+                let Some(nodes) = nodes else {
+                    let details = "this node has not read the catalog yet";
                     attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
+                    continue;
+                };
+
+                let locate = |routes: &SharedRoutes| Some(routes.locked().destination(CATALOG, Arc::clone(&nodes)));
+                let reply = attempts.send(&locate, &|_| Payload::Propose(encoded.clone())).await?;
+                let result: Result<u64, Rejection> = decode_reply(&reply)?;
+                self.membership.request_refresh();
+
+                match result {
+                    Err(Rejection::OtherCluster) if identity.is_none() => {
+                        let details = "this node has not learned the cluster's identity yet";
+                        attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
+                    }
+                    Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
+                    result => return Ok(result?),
                 }
-                Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
-                result => return Ok(result?),
             }
-        }
+        })
     }
 
     /// Proposes a command, unless a read shows that the catalog rejects it. A read is safe to repeat after an election,
     /// whereas a proposal without a reply makes every later rejection uncertain.
-    pub(crate) async fn checked_command(&self, command: &Command) -> Result<u64, OperationError> {
-        // Only a command that is likely to be rejected waits for a poll.
-        let is_doubtful = self.dry_run(command, &self.view()).is_err();
-        if is_doubtful {
-            self.with_current_view(|view, _| self.dry_run(command, view)).await??;
-        }
+    pub(crate) fn checked_command<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<u64, OperationError>> {
+        Box::pin(async move {
+            // Only a command that is likely to be rejected waits for a poll.
+            let is_doubtful = self.dry_run(command, &self.view()).is_err();
+            if is_doubtful {
+                self.with_current_view(|view, _| self.dry_run(command, view)).await??;
+            }
 
-        self.command(command, self.context.request_timeout()).await
+            self.command(command, self.context.request_timeout()).await
+        })
     }
 
     fn dry_run(&self, command: &Command, view: &View) -> Result<(), Rejection> {

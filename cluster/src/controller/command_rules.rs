@@ -4,12 +4,13 @@
 
 use super::messages::{Message, RulesCall, RulesReply};
 use crate::codec::{Tagged, decode, encode};
+use crate::erased::concurrent::join_all;
 use crate::local::{LocalGroups, Storage};
 use crate::partition::{Query, Record, Reply};
 use crate::range::KeyRange;
 use crate::router::{GroupClient, Network, Payload};
 use bytes::Bytes;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
 
@@ -121,7 +122,7 @@ async fn current_record(groups: &GroupClient, key: &[u8]) -> Option<Arc<Record>>
     let mut attempts = groups.attempts(groups.context().call_timeout(), true);
     let query = encode(&Query::Describe);
 
-    let reply = attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await;
+    let reply = attempts.send_to_key(key, &|| Payload::Read(ReadMode::Index, query.clone())).await;
     let Ok(Reply::Record(record)) = reply else { return None };
 
     groups.routes().learn_record(&record);

@@ -2,12 +2,12 @@
 //!
 //! There are two sources. The transport records each rejected handshake, and a greeting can end in an *objection*.
 
+use crate::erased::OrderedMap;
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::router::{MembershipTracker, NodeViews};
 use raftyard_node::NodeId;
 use raftyard_node::service::{Conflict, Refusal};
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -36,7 +36,7 @@ pub(super) struct Conflicts {
     membership: Arc<MembershipTracker>,
     own: NodeId,
     /// The objection in the last greeting with each node.
-    objections: Mutex<BTreeMap<NodeId, Objection>>,
+    objections: Mutex<OrderedMap<NodeId, Objection>>,
     /// Why this node's directories are an old copy. That does not change while the node runs.
     outdated: OnceLock<String>,
 }

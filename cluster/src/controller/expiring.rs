@@ -4,12 +4,13 @@
 //! its own monotonic clock, so a new leader can only lengthen an epoch. A partition without sessions gets no commands.
 
 use super::client::CatalogClient;
+use crate::erased::OrderedMap;
+use crate::erased::concurrent;
 use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::partition::{Command, epoch_length};
 use crate::router::GroupClient;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream;
 use raftyard_node::GroupId;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How often per `session_timeout` the node looks at its partitions.
@@ -26,7 +27,7 @@ pub(super) async fn expire_sessions(
     storage: &Storage,
 ) {
     let context = catalog.context();
-    let mut first_seen = BTreeMap::<(GroupId, u64), Duration>::new();
+    let mut first_seen = OrderedMap::<(GroupId, u64), Duration>::new();
 
     loop {
         context.sleep(PAUSE_MAX.min(catalog.settings().session_timeout / CHECKS_PER_TIMEOUT)).await;
@@ -51,7 +52,7 @@ pub(super) async fn expire_sessions(
         let expire = |(group, epoch)| async move {
             let _ = groups.step(group, &Command::EndEpoch { epoch }, context.poll_interval()).await;
         };
-        stream::iter(due).for_each_concurrent(CONCURRENCY, expire).await;
+        concurrent::for_each(stream::iter(due), CONCURRENCY, expire).await;
     }
 }
 

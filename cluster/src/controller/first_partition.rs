@@ -4,10 +4,10 @@
 //! that has the partition. That member never replies to a node that it has known with another log directory.
 
 use super::command_rules::Replies;
+use crate::erased::concurrent::join_all;
 use crate::local::{LocalGroups, Storage, Transaction};
 use crate::partition::{INITIAL_POSITION, Record};
 use crate::router::Network;
-use futures_util::future::join_all;
 use raftyard_node::service::Presence;
 use raftyard_node::{Node, NodeId};
 

@@ -2,6 +2,7 @@
 
 use crate::catalog::{Entry, Head, Manifest, NodeRecord, NodeState, Restore};
 use crate::display::{ids, named_nodes};
+use crate::erased::OrderBy;
 use crate::partition::Members;
 use crate::settings::SharedSettings;
 use raftyard_node::NodeId;
@@ -43,7 +44,7 @@ impl History {
     /// Returns the events, the newest first.
     pub(crate) fn events(&self) -> Vec<ClusterEvent> {
         let mut events: Vec<_> = self.of_partitions.iter().chain(&self.of_cluster).cloned().collect();
-        events.sort_by_key(|event| Reverse(event.time));
+        events.order_by_key(|event| Reverse(event.time));
         events
     }
 

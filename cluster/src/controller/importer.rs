@@ -6,14 +6,14 @@
 use super::integrity::catch_up;
 use super::messages::{ImportCall, ImportReply, ImportTarget};
 use crate::context::NodeContext;
+use crate::erased::OrderedMap;
+use crate::erased::concurrent;
 use crate::local::{BlockingStore, ImportSink, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::router::{GroupClient, NodeViews};
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use futures_util::stream::StreamExt;
 use raftyard_node::{GroupId, Node};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub(super) struct Importer {
     groups: GroupClient,
     local: LocalGroups,
     storage: Storage,
-    streams: Mutex<BTreeMap<u64, Stream>>,
+    streams: Mutex<OrderedMap<u64, Stream>>,
     waiting: (flume::Sender<Opened>, flume::Receiver<Opened>),
 }
 
@@ -40,7 +40,7 @@ struct Stream {
     /// `Pending` until the sink is open, and then `Accepted` until the stream has its result.
     state: ImportReply,
     /// The chunks that the sink has not taken yet, by their numbers.
-    chunks: BTreeMap<u64, Bytes>,
+    chunks: OrderedMap<u64, Bytes>,
     taken: u64,
     /// The number of all chunks, when the sender has asked for the installation.
     length: Option<u64>,
@@ -82,7 +82,7 @@ impl Importer {
             }
         };
 
-        self.waiting.1.stream().for_each_concurrent(STREAMS_PER_NODE, run).await;
+        concurrent::for_each(self.waiting.1.stream(), STREAMS_PER_NODE, run).await;
     }
 
     /// Handles a call, and waits for up to a poll interval until its step is complete.
@@ -211,7 +211,7 @@ impl Opened {
 impl Stream {
     const fn new(target: ImportTarget, changed: flume::Sender<()>, called_at: Duration) -> Stream {
         let state = ImportReply::Pending;
-        Stream { target, state, chunks: BTreeMap::new(), taken: 0, length: None, called_at, changed }
+        Stream { target, state, chunks: OrderedMap::new(), taken: 0, length: None, called_at, changed }
     }
 
     fn handle_call(&mut self, call: &ImportCall, now: Duration) -> ImportReply {

@@ -4,14 +4,14 @@
 //! No number of entries suits all loads. A replica is *behind* if it lacks entries that were committed at the earlier
 //! sample. A leader sees the logs of its peers, and each node sees how far its own store has applied.
 
+use crate::erased::OrderedMap;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeMap;
 
 /// The running replicas that lack committed entries at one moment.
 #[derive(Debug, Default)]
-pub(crate) struct LagSample(BTreeMap<(NodeId, GroupId), Lag>);
+pub(crate) struct LagSample(OrderedMap<(NodeId, GroupId), Lag>);
 
 #[derive(Clone, Copy, Debug)]
 struct Lag {
@@ -31,7 +31,7 @@ pub(crate) struct Behind {
 
 impl LagSample {
     pub(crate) fn new(own: NodeId, statuses: &[GroupStatus]) -> LagSample {
-        let mut lags = BTreeMap::new();
+        let mut lags = OrderedMap::new();
 
         for status in statuses.iter().filter(|status| !matches!(status.role, RoleName::Failed | RoleName::Lost)) {
             let peers = status.peers.iter().filter(|peer| peer.is_healthy());

@@ -2,10 +2,11 @@
 
 use super::messages::{IntegrityCall, Message};
 use crate::codec::encode;
+use crate::erased::concurrent::join_all;
 use crate::router::Network;
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use raftyard_node::NodeId;
 use std::collections::BTreeSet;
 

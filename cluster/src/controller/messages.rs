@@ -8,6 +8,7 @@ use crate::addresses::names::NameTexts;
 use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
 use crate::codec::{Tagged, decode, decode_extended, encode, encode_extended};
 use crate::config::ClusterConfig;
+use crate::erased::OrderedMap;
 use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -228,11 +229,11 @@ pub(crate) struct Notes {
     /// The versions that the node should promise.
     pub(super) promise: Versions,
     /// The nodes that are alive.
-    pub(crate) nodes: BTreeMap<NodeId, NodeNotes>,
+    pub(crate) nodes: OrderedMap<NodeId, NodeNotes>,
     /// The nodes that may not have counted their missing replicas of the newest partitions.
     pub(crate) lagging: BTreeSet<NodeId>,
     /// Why nodes that are not alive cannot take part.
-    pub(crate) problems: BTreeMap<NodeId, String>,
+    pub(crate) problems: OrderedMap<NodeId, String>,
     /// `None` while a new leader has not judged all nodes.
     pub(super) verdicts: Option<Verdicts>,
 }
@@ -289,13 +290,13 @@ pub(super) struct Changes {
     /// The nodes that have polled recently.
     pub(super) alive: Vec<NodeId>,
     /// The number of missing replicas, for each of these nodes that has any.
-    pub(super) replicas_missing: BTreeMap<NodeId, usize>,
+    pub(super) replicas_missing: OrderedMap<NodeId, usize>,
 }
 
 /// What the catalog's leader adds to the status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Briefing {
-    pub(crate) diagnoses: BTreeMap<NodeId, Diagnosis>,
+    pub(crate) diagnoses: OrderedMap<NodeId, Diagnosis>,
     pub(crate) is_outage: bool,
     pub(crate) overview: Overview,
 }
@@ -303,7 +304,7 @@ pub(crate) struct Briefing {
 impl Briefing {
     /// The conditions of busy nodes travel as an extension.
     pub(super) fn encode(mut briefing: Option<Briefing>) -> Bytes {
-        let diagnoses = briefing.iter_mut().flat_map(|briefing| &mut briefing.diagnoses);
+        let diagnoses = briefing.iter_mut().flat_map(|briefing| briefing.diagnoses.iter_mut());
         let busy = diagnoses.filter(|(_, diagnosis)| diagnosis.condition.is_busy());
         let conditions: Vec<_> = busy.map(|(node, own)| (*node, std::mem::take(&mut own.condition))).collect();
 

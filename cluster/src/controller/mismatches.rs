@@ -6,10 +6,10 @@
 use super::client::CatalogClient;
 use super::messages::Message;
 use crate::codec::encode;
+use crate::erased::concurrent::join_all;
 use crate::partition::Members;
 use crate::reconcile::Mismatch;
 use crate::router::Network;
-use futures_util::future::join_all;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, Node, NodeId};
 

@@ -6,6 +6,7 @@ use super::warnings::Warnings;
 use crate::catalog::{Command, Report, Usage};
 use crate::config::FRESH_FOR;
 use crate::context::NodeContext;
+use crate::erased::OrderedMap;
 use crate::error::OperationError;
 use crate::local::LocalGroups;
 use crate::lock::lock;
@@ -15,7 +16,6 @@ use crate::router::NodeViews;
 use crate::settings::SharedSettings;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ pub(super) struct Reporter {
     local: LocalGroups,
     catalog: Arc<CatalogClient>,
     /// The newest unsent report of each partition.
-    queue: Mutex<BTreeMap<GroupId, Report>>,
+    queue: Mutex<OrderedMap<GroupId, Report>>,
     has_reports: (flume::Sender<()>, flume::Receiver<()>),
 }
 

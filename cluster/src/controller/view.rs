@@ -3,11 +3,11 @@
 use super::history::History;
 use super::messages::Notes;
 use crate::catalog::{CATALOG, Entry, Head, NodeState};
+use crate::erased::OrderedMap;
 use crate::partition::Members;
 use crate::range::map::RangeMap;
 use crate::vitals::Verdicts;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// What the catalog's leader has sent to this node. Partitions keep serving while the copy is outdated.
@@ -23,7 +23,7 @@ pub(crate) struct View {
     /// When the last poll that left nothing to fetch was sent.
     pub(crate) complete_at: Option<Duration>,
     pub(crate) alive: Vec<NodeId>,
-    pub(crate) replicas_missing: BTreeMap<NodeId, usize>,
+    pub(crate) replicas_missing: OrderedMap<NodeId, usize>,
     pub(crate) notes: Notes,
     /// The node that has served the last poll.
     pub(crate) catalog_leader: Option<NodeId>,

@@ -5,12 +5,13 @@ mod progress;
 use crate::catalog::controls::Controls;
 use crate::catalog::{Head, NodeRecord, NodeState};
 use crate::config::FRESH_FOR;
+use crate::erased::OrderedMap;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
 use progress::{Advances, is_degraded};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of poll intervals for which the complaints of other nodes must last. They are common for a moment after a restart.
@@ -41,7 +42,7 @@ pub(crate) struct Poll {
 pub(crate) struct Evidence<'a> {
     pub(crate) head: &'a Head,
     pub(crate) controls: &'a Controls,
-    pub(crate) polls: &'a BTreeMap<NodeId, Poll>,
+    pub(crate) polls: &'a OrderedMap<NodeId, Poll>,
     /// `None` until this leader's scheduler has run.
     pub(crate) handover: Option<&'a Handover>,
     pub(crate) down_after: Duration,
@@ -52,7 +53,7 @@ pub(crate) struct Evidence<'a> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Judgement {
     pub(crate) hosts: Vec<Host>,
-    pub(crate) diagnoses: BTreeMap<NodeId, Diagnosis>,
+    pub(crate) diagnoses: OrderedMap<NodeId, Diagnosis>,
     pub(crate) verdicts: Verdicts,
     /// The nodes whose `is_down` must change.
     pub(crate) changes: Vec<(NodeId, bool)>,
@@ -74,12 +75,12 @@ pub(crate) struct Diagnosis {
 pub(crate) struct Judge {
     poll_interval: Duration,
     since: Duration,
-    troubles: BTreeMap<NodeId, Trouble>,
+    troubles: OrderedMap<NodeId, Trouble>,
     /// How often each node was marked as down for lagging again. A node without replicas cannot lag, so only new copies show whether it
     /// has recovered. The probation therefore doubles with each relapse.
-    relapses: BTreeMap<NodeId, Relapses>,
+    relapses: OrderedMap<NodeId, Relapses>,
     /// When each current complaint was first seen.
-    complaints: BTreeMap<Complaint, Duration>,
+    complaints: OrderedMap<Complaint, Duration>,
     advances: Advances,
     /// The nodes that may have polled this leader or an earlier leader. No other node can have data.
     started: BTreeSet<NodeId>,
@@ -119,7 +120,7 @@ enum Complaint {
 }
 
 /// The vitals of the nodes that are alive.
-type Fresh<'a> = BTreeMap<NodeId, &'a Vitals>;
+type Fresh<'a> = OrderedMap<NodeId, &'a Vitals>;
 
 impl Judge {
     pub(crate) fn new(poll_interval: Duration, is_first: bool, now: Duration) -> Judge {
@@ -143,7 +144,7 @@ impl Judge {
 
         let memories = || fresh.values().filter(|_| is_new).map(|vitals| &vitals.remembered);
         memories().for_each(|memory| self.inherit_accusations(memory, evidence));
-        let diagnoses: BTreeMap<_, _> =
+        let diagnoses: OrderedMap<_, _> =
             head.nodes.keys().map(|node| (*node, self.diagnose(*node, &fresh, evidence))).collect();
         self.time_troubles(&diagnoses, is_new, evidence);
         memories().for_each(|memory| self.inherit(memory, evidence));
@@ -218,7 +219,7 @@ impl Judge {
     fn count_relapses(
         &mut self,
         changes: &[(NodeId, bool)],
-        diagnoses: &BTreeMap<NodeId, Diagnosis>,
+        diagnoses: &OrderedMap<NodeId, Diagnosis>,
         Evidence { down_after, now, .. }: Evidence<'_>,
     ) {
         self.relapses.retain(|node, Relapses { troubled_at, .. }| {
@@ -256,7 +257,7 @@ impl Judge {
 
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, evidence: Evidence<'_>) {
         let now = evidence.now;
-        let (mut current, mut behind) = (Vec::new(), BTreeMap::<NodeId, u64>::new());
+        let (mut current, mut behind) = (Vec::new(), OrderedMap::<NodeId, u64>::new());
         for (reporter, vitals) in fresh {
             let unreachable = vitals.unreachable.iter().filter(|node| fresh.contains_key(node));
             current.extend(unreachable.map(|node| Complaint::Cut(*node, *reporter)));
@@ -345,7 +346,7 @@ impl Judge {
     }
 
     /// The time keeps running while a node is on probation, so that a node that crashes repeatedly is replaced.
-    fn time_troubles(&mut self, diagnoses: &BTreeMap<NodeId, Diagnosis>, is_new: bool, evidence: Evidence<'_>) {
+    fn time_troubles(&mut self, diagnoses: &OrderedMap<NodeId, Diagnosis>, is_new: bool, evidence: Evidence<'_>) {
         let (Evidence { head, polls, now, .. }, probation) = (evidence, evidence.down_after / PROBATION_DIVISOR);
         for (node, Diagnosis { condition, .. }) in diagnoses {
             let last_poll = polls.get(node).map(|poll| poll.at + EPOCH).filter(|at| *at >= self.since);
@@ -426,7 +427,7 @@ impl Judge {
 
     fn hosts(
         &self,
-        diagnoses: &BTreeMap<NodeId, Diagnosis>,
+        diagnoses: &OrderedMap<NodeId, Diagnosis>,
         fresh: &Fresh<'_>,
         verdicts: &Verdicts,
         Evidence { head, controls, polls, now, .. }: Evidence<'_>,

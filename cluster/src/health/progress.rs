@@ -1,9 +1,10 @@
 //! Combines the nodes' reports of their progress. This module performs no I/O.
 
 use super::{COMPLAINTS_COUNT_AFTER, Fresh};
+use crate::erased::OrderedMap;
 use crate::vitals::{Progress, Vitals};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A saturated store is degraded if every other store is this many times faster.
@@ -13,9 +14,9 @@ const DEGRADED_FACTOR: u64 = 8;
 #[derive(Debug, Default)]
 pub(super) struct Advances {
     /// When each replica has last advanced.
-    replicas: BTreeMap<(NodeId, GroupId), Duration>,
+    replicas: OrderedMap<(NodeId, GroupId), Duration>,
     /// When each node has last done some of that work itself, instead of waiting for the copies of other nodes.
-    nodes: BTreeMap<NodeId, Duration>,
+    nodes: OrderedMap<NodeId, Duration>,
     catching_up: BTreeSet<NodeId>,
 }
 

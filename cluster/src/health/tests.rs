@@ -10,8 +10,8 @@ struct Rig {
     judge: Judge,
     head: Head,
     controls: Controls,
-    vitals: BTreeMap<NodeId, Vitals>,
-    polls: BTreeMap<NodeId, Poll>,
+    vitals: OrderedMap<NodeId, Vitals>,
+    polls: OrderedMap<NodeId, Poll>,
     handover: Option<Handover>,
     now: Duration,
 }
@@ -25,7 +25,7 @@ impl Rig {
         let judge = Judge::new(INTERVAL, false, now);
 
         let mut rig =
-            Rig { judge, head, controls: Controls::default(), vitals, polls: BTreeMap::new(), handover: None, now };
+            Rig { judge, head, controls: Controls::default(), vitals, polls: OrderedMap::new(), handover: None, now };
         rig.run(5);
         rig
     }
@@ -43,7 +43,7 @@ impl Rig {
     }
 
     fn elect(&mut self) {
-        (self.judge, self.polls) = (Judge::new(INTERVAL, false, self.now), BTreeMap::new());
+        (self.judge, self.polls) = (Judge::new(INTERVAL, false, self.now), OrderedMap::new());
     }
 
     fn run(&mut self, seconds: u32) -> Judgement {

@@ -3,6 +3,7 @@
 use super::journal::{Journal, JournalWrite, StoredDedup};
 use super::records::Key;
 use crate::codec::{corrupt, encode, encode_extended, take};
+use crate::erased::OrderedMap;
 use crate::lock::{GroupMap, Published, lock};
 use crate::migrate::{LastCommand, LegacySessions};
 use crate::partition::{ClientId, Dedup, Fence, Horizons, Session, SessionId, Sessions, Ticket, Token, Verdict};
@@ -208,13 +209,13 @@ pub(super) struct AuxStates {
 }
 
 impl AuxStates {
-    pub(super) fn new(loaded: BTreeMap<GroupId, AuxState>, journal: Journal) -> AuxStates {
+    pub(super) fn new(loaded: OrderedMap<GroupId, AuxState>, journal: Journal) -> AuxStates {
         let states = AuxStates::default();
         states.replace(loaded, journal);
         states
     }
 
-    pub(super) fn replace(&self, loaded: BTreeMap<GroupId, AuxState>, journal: Journal) {
+    pub(super) fn replace(&self, loaded: OrderedMap<GroupId, AuxState>, journal: Journal) {
         let mut by_group = GroupMap::default();
         for (group, state) in loaded {
             by_group.insert(group, Arc::new(SharedAuxState { epoch: state.epoch().into(), state: state.into() }));

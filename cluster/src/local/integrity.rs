@@ -8,6 +8,7 @@ use super::aux_state::Changes;
 use super::marks::Marks;
 use super::{Local, ReplicaIntegrity};
 use crate::catalog::Manifest;
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::Record;
 use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica, Stop};
@@ -17,7 +18,7 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::store::Store;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
@@ -45,9 +46,9 @@ pub(crate) struct Integrity {
     has_unsaved: AtomicBool,
     /// Whether the manifest lists differing replicas, as it does if they were found before format 3.
     has_listed: AtomicBool,
-    symptoms: Mutex<BTreeMap<GroupId, Symptom>>,
+    symptoms: Mutex<OrderedMap<GroupId, Symptom>>,
     /// The entry on which each replica has last failed. The replica may have applied that entry since.
-    stops: Mutex<BTreeMap<GroupId, Stop>>,
+    stops: Mutex<OrderedMap<GroupId, Stop>>,
     /// The first keys of some ranges on which the store has failed since the node started.
     failed_ranges: Mutex<BTreeSet<Bytes>>,
     /// A message means that a quarantine has started or ended.
@@ -86,7 +87,7 @@ impl Integrity {
         }
     }
 
-    pub(crate) fn take_symptoms(&self) -> BTreeMap<GroupId, Symptom> {
+    pub(crate) fn take_symptoms(&self) -> OrderedMap<GroupId, Symptom> {
         std::mem::take(&mut lock(&self.symptoms))
     }
 
@@ -247,7 +248,7 @@ impl ReplicaIntegrity {
     }
 
     /// The partitions whose replica has not passed the entry on which it has failed.
-    pub(crate) fn stops(&self) -> BTreeMap<GroupId, Stop> {
+    pub(crate) fn stops(&self) -> OrderedMap<GroupId, Stop> {
         let mut stops = lock(&self.local.integrity.stops).clone();
         stops.retain(|group, stop| self.is_before(*group, stop.index));
         stops

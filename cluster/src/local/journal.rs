@@ -11,11 +11,11 @@
 use super::aux_state::{AuxState, Changes};
 use super::records::Key;
 use crate::codec::{ByteString, append, corrupt, decode, encode};
+use crate::erased::OrderedMap;
 use crate::partition::{Dedup, PAGE_BYTES, PageQueue, Summary, Token, key_prefix};
 use bytes::Bytes;
 use crossbeam_queue::SegQueue;
 use raftyard_node::GroupId;
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -87,8 +87,8 @@ pub(super) struct JournalWrite {
 #[derive(Default)]
 pub(super) struct JournalReader {
     pub(super) heads: Vec<(GroupId, Bytes)>,
-    pub(super) pages: BTreeMap<(GroupId, u8, u64), Bytes>,
-    pub(super) records: BTreeMap<u64, Bytes>,
+    pub(super) pages: OrderedMap<(GroupId, u8, u64), Bytes>,
+    pub(super) records: OrderedMap<u64, Bytes>,
 }
 
 impl Journal {
@@ -273,7 +273,7 @@ impl JournalWrite {
 
 impl JournalReader {
     /// Adds the tables to `states`, which must have their epochs already.
-    pub(super) fn finish(mut self, states: &mut BTreeMap<GroupId, AuxState>) -> io::Result<Journal> {
+    pub(super) fn finish(mut self, states: &mut OrderedMap<GroupId, AuxState>) -> io::Result<Journal> {
         let journal = Journal::default();
 
         for (group, head) in std::mem::take(&mut self.heads) {
@@ -309,7 +309,11 @@ impl JournalReader {
     }
 }
 
-fn replay(record: &Arc<JournalRecord>, mut entries: &[u8], states: &mut BTreeMap<GroupId, AuxState>) -> io::Result<()> {
+fn replay(
+    record: &Arc<JournalRecord>,
+    mut entries: &[u8],
+    states: &mut OrderedMap<GroupId, AuxState>,
+) -> io::Result<()> {
     while !entries.is_empty() {
         let ((group, token, key, response), rest): (Entry<'_>, _) =
             postcard::take_from_bytes(entries).map_err(|error| corrupt(&error.to_string()))?;

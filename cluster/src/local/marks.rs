@@ -5,22 +5,23 @@
 use super::aux_state::Changes;
 use super::records::Key;
 use crate::codec::{decode, encode};
+use crate::erased::OrderedMap;
 use crate::quarantine::Mark;
 use crate::range::KeyRange;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     /// The marked ranges by their first key. They do not overlap.
-    spans: BTreeMap<Bytes, Span>,
+    spans: OrderedMap<Bytes, Span>,
     /// The number of spans that are quarantined.
     quarantined: usize,
     next_id: u64,
     /// The changes of records that the store has not confirmed.
-    unsaved: BTreeMap<u64, Option<Bytes>>,
+    unsaved: OrderedMap<u64, Option<Bytes>>,
     /// The ids whose record may be in the store.
     written: BTreeSet<u64>,
 }
@@ -96,16 +97,18 @@ impl Marks {
     }
 
     pub(super) fn confirm_write(&mut self, changes: &Changes) {
-        let saved = self.unsaved.extract_if(.., |id, value| changes.get(&Key::Mark(*id)) == Some(value));
-
-        for (id, _) in saved.filter(|(_, value)| value.is_none()) {
-            self.written.remove(&id);
-        }
+        self.unsaved.retain(|id, value| {
+            let is_saved = changes.get(&Key::Mark(*id)) == Some(value);
+            if is_saved && value.is_none() {
+                self.written.remove(id);
+            }
+            !is_saved
+        });
     }
 
     fn overlapping<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Span> {
-        let before = self.spans.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
-        let within = self.spans.range::<[u8], _>(range.bounds());
+        let before = self.spans.range::<[u8]>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
+        let within = self.spans.range::<[u8]>(range.bounds());
 
         before.into_iter().chain(within).map(|(_, span)| span).filter(|span| span.range.overlaps(range))
     }

@@ -15,10 +15,10 @@ use super::aux_state::Changes;
 use super::deltas::Delta;
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
+use crate::erased::OrderedMap;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
-use std::collections::BTreeMap;
 use std::io;
 
 /// The number of group ids in a block. It is part of the stored format.
@@ -89,7 +89,7 @@ fn pack(table: &Partitions, number: u64, changes: &[Change]) -> Block {
 
 /// Collects the positions from the records of a store, in any order.
 #[derive(Default)]
-pub(super) struct StoredPositions(BTreeMap<GroupId, (LogIndex, Term)>);
+pub(super) struct StoredPositions(OrderedMap<GroupId, (LogIndex, Term)>);
 
 impl StoredPositions {
     pub(super) fn read_position(&mut self, group: GroupId, value: &[u8]) -> io::Result<()> {

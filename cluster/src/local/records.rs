@@ -10,12 +10,12 @@ use super::{Hosted, NodeMetadata, Table};
 use crate::addresses::names::NameTexts;
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{decode, decode_extended};
+use crate::erased::OrderedMap;
 use crate::partition::{ClientId, Record, SessionId};
 use crate::quarantine::Mark;
 use bytes::Bytes;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
     pub(crate) marks: Marks,
-    pub(super) aux_states: BTreeMap<GroupId, AuxState>,
+    pub(super) aux_states: OrderedMap<GroupId, AuxState>,
     pub(super) journal: Journal,
     pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,

@@ -10,6 +10,7 @@ use super::metered_sink::MeteredSink;
 use super::{Hosted, Local, LocalGroups, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode_extended, encode_extended};
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Phase, Record};
 use crate::quarantine::{DataVersion, Mark};
@@ -20,7 +21,6 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::machine::{Base, SnapshotSource};
 use raftyard_node::store::{Offer, Snapshot, StoreSink};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -31,9 +31,9 @@ const CHECKED_PREFIX: &[u8] = &[2];
 /// The ranges of the snapshots that are being received. A group may have two while an aborted transfer is being dropped.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
-    ranges: BTreeMap<u64, (GroupId, KeyRange)>,
+    ranges: OrderedMap<u64, (GroupId, KeyRange)>,
     /// The bytes that have arrived for each reservation.
-    received: BTreeMap<u64, u64>,
+    received: OrderedMap<u64, u64>,
     next: u64,
 }
 
@@ -44,7 +44,7 @@ impl LocalGroups {
     }
 
     /// Returns the bytes that have arrived of each snapshot that is being received.
-    pub(crate) fn received_bytes(&self) -> BTreeMap<GroupId, u64> {
+    pub(crate) fn received_bytes(&self) -> OrderedMap<GroupId, u64> {
         let Reservations { ranges, received, .. } = &*lock(&self.local.reservations);
         received.iter().filter_map(|(number, bytes)| Some((ranges.get(number)?.0, *bytes))).collect()
     }

@@ -4,6 +4,7 @@
 //! commands publishes no new snapshot unless it has the first command of a term.
 
 use super::positions::BLOCK_GROUPS;
+use crate::erased::OrderedMap;
 use crate::lock::{GroupMap, Published, Snapshot, lock};
 use crate::partition::{Phase, Record};
 use crate::range::{Descriptor, KeyRange};
@@ -11,7 +12,6 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::service::prefetch;
-use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::ops::{Bound, Deref};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -139,7 +139,7 @@ impl SharedTable {
 pub(crate) struct Table {
     partitions: Partitions,
     /// The partitions that own keys, by their first key.
-    owners: BTreeMap<Bytes, GroupId>,
+    owners: OrderedMap<Bytes, GroupId>,
 }
 
 impl Deref for Table {
@@ -163,9 +163,8 @@ impl Table {
 
     /// The partitions that own a key in `range`.
     pub(crate) fn overlapping<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = GroupId> + 'a {
-        let before = self.owners.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
-        let candidates =
-            before.into_iter().chain(self.owners.range::<[u8], _>(range.bounds())).map(|(_, group)| *group);
+        let before = self.owners.range::<[u8]>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
+        let candidates = before.into_iter().chain(self.owners.range::<[u8]>(range.bounds())).map(|(_, group)| *group);
         candidates.filter(|group| self.get(*group).is_some_and(|hosted| hosted.record.descriptor.range.overlaps(range)))
     }
 

@@ -3,13 +3,14 @@
 //! A partition's *trail* has a hash for each recent entry. Trails are only in memory, and are only evidence. A
 //! difference starts a comparison of the data, and a missing hash has no consequence except that it is not compared.
 
+use crate::erased::OrderedMap;
 use crate::lock::{Sharded, lock};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
@@ -109,9 +110,9 @@ struct State {
     trails: FxHashMap<GroupId, Trail>,
     /// Empty buffers, which replace those that are taken from the shards.
     spare: Vec<Vec<EntryEffect>>,
-    differences: BTreeMap<GroupId, Difference>,
+    differences: OrderedMap<GroupId, Difference>,
     /// The first difference of each partition that its running comparison may not cover.
-    later_differences: BTreeMap<GroupId, Difference>,
+    later_differences: OrderedMap<GroupId, Difference>,
     /// The number of hashes since the trails were last shortened.
     added: usize,
 }
@@ -252,7 +253,7 @@ impl Trails {
         lock(&self.state).differences.get(&group).copied()
     }
 
-    pub(crate) fn differences(&self) -> BTreeMap<GroupId, Difference> {
+    pub(crate) fn differences(&self) -> OrderedMap<GroupId, Difference> {
         lock(&self.state).differences.clone()
     }
 

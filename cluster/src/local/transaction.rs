@@ -13,6 +13,7 @@ use super::{Hosted, Local, NodeMetadata, deltas};
 use crate::addresses::names::NameTexts;
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{encode, encode_extended};
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{INITIAL_POSITION, Phase, Record, Token};
 use crate::quarantine::Mark;
@@ -21,14 +22,13 @@ use crate::store::events::PartitionEvent;
 use crate::store::{RecordChange, WriteBatch};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 pub(crate) struct Transaction<'a> {
     pub(super) local: &'a Local,
     batch: Option<Box<dyn WriteBatch + 'a>>,
-    partitions: BTreeMap<GroupId, Option<Hosted>>,
+    partitions: OrderedMap<GroupId, Option<Hosted>>,
     /// The new positions of other partitions, which this transaction does not use again before it commits.
     positions: Vec<Change>,
     records: Changes,
@@ -73,7 +73,7 @@ impl<'a> Transaction<'a> {
         Ok(Transaction {
             local,
             batch: None,
-            partitions: BTreeMap::new(),
+            partitions: OrderedMap::new(),
             positions: Vec::new(),
             records: Changes::new(),
             delta: None,

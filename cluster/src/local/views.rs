@@ -9,6 +9,7 @@ use super::table::Partitions;
 use super::{Activities, Digest, Hosted, Local, Symptom, Table, Trails, Transaction};
 use crate::catalog::{CATALOG, Catalog, Manifest};
 use crate::context::NodeContext;
+use crate::erased::OrderedMap;
 use crate::lock::Snapshot;
 use crate::partition::{Attempt, Import, Members, Phase, Record};
 use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica};
@@ -20,7 +21,6 @@ use raftyard_node::entries::LogPosition;
 use raftyard_node::store::Store;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
-use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
@@ -156,7 +156,7 @@ impl ReplicaIntegrity {
         self.local.note_store_error(partition, error, symptom);
     }
 
-    pub(crate) fn take_symptoms(&self) -> BTreeMap<GroupId, Symptom> {
+    pub(crate) fn take_symptoms(&self) -> OrderedMap<GroupId, Symptom> {
         self.local.integrity.take_symptoms()
     }
 

@@ -6,12 +6,13 @@ use super::coverage::Unclaimed;
 use super::survivor::{Evidence, LogEnd, StoredReplica, Survivor};
 use crate::catalog::round_robin;
 use crate::config::{NodeSpec, REPLICAS_MAX};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::partition::Members;
 use crate::range::KeyRange;
 use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// How much of a partition has survived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,11 +82,11 @@ impl Candidate<'_> {
 /// Returns ranges that cover all keys, in ascending order. Each copy contributes the keys that no better copy has.
 pub(super) fn choose_copies(survivors: &[Survivor], ring: &[NodeSpec], replicas: usize) -> Vec<Choice> {
     let mut candidates = list_candidates(survivors);
-    candidates.sort_by_key(Candidate::rank);
+    candidates.order_by_key(Candidate::rank);
 
     let mut unclaimed = Unclaimed::all();
     let mut chosen = claim_keys(&candidates, &mut unclaimed);
-    chosen.sort_by(|(left, _), (right, _)| left.range.start.cmp(&right.range.start));
+    chosen.order_by(|(left, _), (right, _)| left.range.start.cmp(&right.range.start));
 
     for quarantined in candidates.iter().filter(|candidate| candidate.evidence.is_quarantined) {
         note_passed_over(&mut chosen, quarantined);
@@ -96,7 +97,7 @@ pub(super) fn choose_copies(survivors: &[Survivor], ring: &[NodeSpec], replicas:
     let lost = unclaimed.into_ranges().enumerate().map(start_empty);
 
     let mut choices: Vec<Choice> = chosen.into_iter().map(|(choice, _)| choice).chain(lost).collect();
-    choices.sort_by(|left, right| left.range.start.cmp(&right.range.start));
+    choices.order_by(|left, right| left.range.start.cmp(&right.range.start));
     choices
 }
 
@@ -126,9 +127,9 @@ fn list_candidates(survivors: &[Survivor]) -> Vec<Candidate<'_>> {
 }
 
 /// Returns the index of the last entry in any log that quarantines a group's replica on an old node.
-fn logged_quarantines(survivors: &[Survivor]) -> BTreeMap<(GroupId, NodeId), LogIndex> {
+fn logged_quarantines(survivors: &[Survivor]) -> OrderedMap<(GroupId, NodeId), LogIndex> {
     let copies = survivors.iter().flat_map(|Survivor(inventory, _, evidence)| inventory.replicas.iter().zip(evidence));
-    let mut quarantines = BTreeMap::new();
+    let mut quarantines = OrderedMap::new();
 
     for (stored, evidence) in copies {
         for (&node, &index) in &evidence.quarantines {
@@ -141,7 +142,7 @@ fn logged_quarantines(survivors: &[Survivor]) -> BTreeMap<(GroupId, NodeId), Log
 
 /// Visits the candidates, which are sorted by rank. All copies of the same rank become voters.
 fn claim_keys<'a>(candidates: &'a [Candidate<'a>], unclaimed: &mut Unclaimed) -> Vec<Chosen<'a>> {
-    let mut by_group = BTreeMap::<GroupId, Vec<&Candidate<'_>>>::new();
+    let mut by_group = OrderedMap::<GroupId, Vec<&Candidate<'_>>>::new();
     for candidate in candidates {
         by_group.entry(candidate.group()).or_default().push(candidate);
     }

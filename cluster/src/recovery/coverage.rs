@@ -1,13 +1,13 @@
 //! The keys that no range has claimed yet.
 
+use crate::erased::OrderedMap;
 use crate::range::KeyRange;
 use bytes::Bytes;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 
 /// Disjoint ranges, by their first keys.
 #[derive(Clone)]
-pub(super) struct Unclaimed(BTreeMap<Bytes, KeyRange>);
+pub(super) struct Unclaimed(OrderedMap<Bytes, KeyRange>);
 
 impl Unclaimed {
     pub(super) fn all() -> Unclaimed {
@@ -39,8 +39,8 @@ impl Unclaimed {
     }
 
     fn overlapping(&self, range: &KeyRange) -> impl Iterator<Item = &KeyRange> {
-        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
-        let candidates = before.into_iter().chain(self.0.range::<[u8], _>(range.bounds())).map(|(_, part)| part);
+        let before = self.0.range::<[u8]>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
+        let candidates = before.into_iter().chain(self.0.range::<[u8]>(range.bounds())).map(|(_, part)| part);
         candidates.filter(|part| part.overlaps(range))
     }
 

@@ -6,6 +6,7 @@
 
 use super::RecoveryError;
 use crate::codec::{decode, is_stray};
+use crate::erased::OrderedMap;
 use crate::local::Loaded;
 use crate::partition::{Command, Members};
 use crate::quarantine::Ruling;
@@ -17,7 +18,6 @@ use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
 use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, ReplicaId, Term};
-use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The entries after a partition's stored position.
@@ -33,10 +33,10 @@ pub(crate) struct Tail {
     /// The log's replica, if the log still shows everything that this replica has acknowledged.
     pub(super) intact_replica: Option<ReplicaId>,
     /// The nodes whose replicas the entries quarantine, each with the index of the last such entry.
-    pub(crate) quarantines: BTreeMap<NodeId, LogIndex>,
+    pub(crate) quarantines: OrderedMap<NodeId, LogIndex>,
 }
 
-pub(super) type Tails = BTreeMap<GroupId, Tail>;
+pub(super) type Tails = OrderedMap<GroupId, Tail>;
 
 pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, RecoveryError> {
     let failed = |problem: &dyn std::fmt::Display| RecoveryError::Log(format!("{}: {problem}", log_dir.display()));
@@ -91,7 +91,7 @@ impl Tail {
             Some(Members { configuration, index: entry.index })
         });
 
-        let mut quarantines = BTreeMap::new();
+        let mut quarantines = OrderedMap::new();
         for entry in entries.iter().filter(|entry| is_command(entry) && !Command::is_write(&entry.data)) {
             let Ok(Command::Judge { rulings, .. }) = decode(&entry.data) else { continue };
             let against = rulings.iter().filter(|(_, ruling)| matches!(ruling, Ruling::Quarantine(_)));

@@ -9,6 +9,7 @@ use crate::addresses::names::{NameTexts, format_names};
 use crate::catalog::{Origin, Versions, alternate_zones};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, names_of};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::local::{Loaded, Local, NodeMetadata, load_records};
 use crate::quarantine::QuarantineReason;
 use crate::range::KeyRange;
@@ -17,7 +18,7 @@ use crate::testing::MemoryStore;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::{fmt, io};
 
@@ -61,7 +62,7 @@ struct Plan {
     conditions: Vec<Condition>,
     sessions_max: u32,
     /// The checksum of each store's inventory, by the new id of its node.
-    stores: BTreeMap<NodeId, u32>,
+    stores: OrderedMap<NodeId, u32>,
 }
 
 /// A partition of the recovered cluster.
@@ -101,7 +102,7 @@ impl RecoveryPlan {
     ) -> Result<RecoveryPlan, RecoveryError> {
         config.validate().map_err(RecoveryError::Config)?;
         let mut survivors: Vec<Survivor> = survivors.into_iter().collect();
-        survivors.sort_by_key(|survivor| survivor.0.new_id);
+        survivors.order_by_key(|survivor| survivor.0.new_id);
 
         let ring = alternate_zones(&config.initial_nodes);
         let sessions_max = config.partitions.sessions_max;
@@ -201,7 +202,7 @@ impl RecoveryPlan {
         let records = store.records()?;
         let loaded = load_records(records.clone())?;
 
-        let mut changes: BTreeMap<Bytes, Option<Bytes>> = records.into_iter().map(|(key, _)| (key, None)).collect();
+        let mut changes: OrderedMap<Bytes, Option<Bytes>> = records.into_iter().map(|(key, _)| (key, None)).collect();
         changes.extend(self.initial_records(node, &loaded)?.into_iter().map(|(key, value)| (key, Some(value))));
         let (mut batch, mut foreign) = (store.begin()?, Unclaimed::all());
         for own in self.ranges().filter(|own| own.nodes.contains(&node) && own.condition != Condition::Lost) {

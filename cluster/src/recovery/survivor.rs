@@ -3,6 +3,7 @@
 use super::logs::{Tails, read_tails};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::codec::encode;
+use crate::erased::OrderedMap;
 use crate::identity::ClusterId;
 use crate::local::{Loaded, Row, load_records};
 use crate::partition::{Members, Phase};
@@ -13,7 +14,7 @@ use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use raftyard_raft::Entry;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -33,7 +34,7 @@ pub(super) struct Evidence {
     pub(super) may_be_merged: bool,
     pub(super) is_quarantined: bool,
     /// The nodes whose replicas this node's log quarantines after the stored position, each with the entry's index.
-    pub(super) quarantines: BTreeMap<NodeId, LogIndex>,
+    pub(super) quarantines: OrderedMap<NodeId, LogIndex>,
 }
 
 /// What version 0.1.4 has added to an inventory.

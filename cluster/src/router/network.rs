@@ -6,6 +6,7 @@ use crate::context::NodeContext;
 use crate::local::Local;
 use crate::lock::Published;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raftyard_node::errors::CallError;
 use raftyard_node::requests::CallReply;
 use raftyard_node::{Node, NodeId};
@@ -42,13 +43,16 @@ impl Network {
     }
 
     /// Calls the controller of a node, through a peer if that node is unreachable.
-    pub(crate) async fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> Result<Bytes, CallError> {
-        let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
-        let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
-            return self.call_directly(timeout, node, data).await;
-        };
-        let result = self.call_directly(timeout, peer, self.seal(Envelope::Forward { to: node, timeout, data })).await;
-        result.inspect_err(|_| self.reach.try_another_peer())
+    pub(crate) fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
+            let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
+                return self.call_directly(timeout, node, data).await;
+            };
+            let result =
+                self.call_directly(timeout, peer, self.seal(Envelope::Forward { to: node, timeout, data })).await;
+            result.inspect_err(|_| self.reach.try_another_peer())
+        })
     }
 
     /// Casts doubt on the node if the call fails.

@@ -158,7 +158,7 @@ impl Router {
         let result = loop {
             let command = self.encode_change(key, change, &client, limits);
 
-            match attempts.send_request(key, || Payload::Propose(command.clone())).await {
+            match attempts.send_request(key, &|| Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
                     let remedy = match self.local.has_catalog() {
                         true => "; raise sessions_max, session_bytes_max or session_timeout with the command `set`",

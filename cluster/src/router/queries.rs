@@ -8,6 +8,7 @@ use crate::error::RequestError;
 use crate::partition::{Query, QueryFailure, Reply};
 use crate::problem::Problem;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
@@ -34,7 +35,7 @@ impl Attempts<'_> {
         self.needs_leader = mode != ReadMode::Follower;
 
         loop {
-            let first = self.send_request(key, || Payload::Read(mode, query.clone())).await?;
+            let first = self.send_request(key, &|| Payload::Read(mode, query.clone())).await?;
             let (group, node) = self.responder.expect("a replica has replied");
             let failure = match first.query_failure() {
                 None | Some(QueryFailure::BadQuery | QueryFailure::CannotScan) => return Ok(first),
@@ -140,14 +141,16 @@ const fn is_passing(cause: Cause) -> bool {
 
 impl GroupClient {
     /// Makes one linearizable attempt at one replica. Returns `None` if that replica does not serve the key now.
-    pub(crate) async fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> Option<Reply> {
-        let router = &*self.router;
-        if router.network.reach.is_unreachable(node) {
-            return None;
-        }
+    pub(crate) fn query_replica(&self, group: GroupId, node: NodeId, query: Bytes) -> BoxFuture<'_, Option<Reply>> {
+        Box::pin(async move {
+            let router = &*self.router;
+            if router.network.reach.is_unreachable(node) {
+                return None;
+            }
 
-        let reply = router.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
-        decode_partition_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
+            let reply = router.attempt_read(group, node, ReadMode::Follower, query, AttemptLimit::NONE).await.ok()?;
+            decode_partition_reply(&reply).ok().filter(|reply| !matches!(reply, Reply::Elsewhere(_)))
+        })
     }
 }
 

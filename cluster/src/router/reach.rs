@@ -4,11 +4,12 @@
 //! and it is *unreachable* from its first failed ping until it replies again. Meanwhile, it is also pinged through
 //! peers. A peer that gets a reply is the node's *bridge*. A dead node has no bridge.
 
+use crate::erased::OrderedMap;
 use crate::lock::{Published, lock};
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply, NotHandled};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -36,7 +37,7 @@ struct State {
     /// The nodes whose connection has closed since their last ping.
     disconnected: BTreeSet<NodeId>,
     /// The unreachable nodes, each with its bridge.
-    unreachable: BTreeMap<NodeId, Option<NodeId>>,
+    unreachable: OrderedMap<NodeId, Option<NodeId>>,
     /// The nodes of the cluster, which can pass on requests and calls.
     peers: Vec<NodeId>,
     /// Selects the peer. It advances when a peer has failed.

@@ -206,7 +206,7 @@ impl Router {
 
         loop {
             let sent_at = self.instant();
-            let reply = attempts.send_request(&call.key, || Payload::Propose(command.clone())).await?;
+            let reply = attempts.send_request(&call.key, &|| Payload::Propose(command.clone())).await?;
             if !matches!(reply, Reply::SessionsFull) {
                 return Ok(reply);
             }

@@ -212,7 +212,7 @@ impl Router {
         let key = key_of_request(encoded);
 
         let result = match mode {
-            None => attempts.send_request(key, || Payload::Propose(encoded.clone())).await.and_then(response),
+            None => attempts.send_request(key, &|| Payload::Propose(encoded.clone())).await.and_then(response),
             Some(mode) => attempts.query(key, mode, encoded).await.and_then(query_response),
         };
         if attempts.is_query_at_fault {

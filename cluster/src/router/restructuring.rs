@@ -8,6 +8,7 @@ use crate::problem::Problem;
 use crate::range::Descriptor;
 use crate::store::units::check_boundary;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raftyard_node::errors::Cause;
 use raftyard_node::{Configuration, GroupId, ReadMode};
 use std::sync::Arc;
@@ -15,107 +16,130 @@ use std::time::Duration;
 
 impl GroupClient {
     /// Reads a partition's current record from its leader.
-    pub(crate) async fn describe(&self, group: GroupId, timeout: Duration) -> Result<Arc<Record>, OperationError> {
-        self.attempts(timeout, true)
-            .send_to_group(group, |_| Payload::Read(ReadMode::Index, encode(&Query::Describe)))
-            .await
+    pub(crate) fn describe(
+        &self,
+        group: GroupId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Arc<Record>, OperationError>> {
+        Box::pin(async move {
+            self.attempts(timeout, true)
+                .send_to_group(group, &|_| Payload::Read(ReadMode::Index, encode(&Query::Describe)))
+                .await
+        })
     }
 
     /// Proposes a step of a merge, which is harmless to repeat. Returns the partition's record after the step.
-    pub(crate) async fn step(
-        &self,
+    pub(crate) fn step<'a>(
+        &'a self,
         group: GroupId,
-        command: &Command,
+        command: &'a Command,
         timeout: Duration,
-    ) -> Result<Arc<Record>, OperationError> {
-        self.attempts(timeout, true).send_to_group(group, |_| Payload::Propose(encode(command))).await
+    ) -> BoxFuture<'a, Result<Arc<Record>, OperationError>> {
+        Box::pin(async move {
+            self.attempts(timeout, true).send_to_group(group, &|_| Payload::Propose(encode(command))).await
+        })
     }
 
-    pub(crate) async fn split(
-        &self,
-        parent: &Descriptor,
-        key: &Bytes,
+    pub(crate) fn split<'a>(
+        &'a self,
+        parent: &'a Descriptor,
+        key: &'a Bytes,
         child: GroupId,
         timeout: Duration,
-    ) -> Result<(Descriptor, Descriptor), OperationError> {
-        let command = |leader| {
-            Payload::Propose(encode(&Command::Split { generation: parent.generation, key: key.clone(), child, leader }))
-        };
-        let mut attempts = self.attempts(timeout, true);
-        let record = match attempts.send_to_group(parent.group, command).await {
-            Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
-                let record = self.describe(parent.group, attempts.backoff.remaining()).await.ok();
-                match record {
-                    Some(record) if record.descriptor.next == Some(child) => record,
-                    // An earlier attempt may still be in flight, or the partition has changed again.
-                    _ => return Err(uncertain(&rejection)),
+    ) -> BoxFuture<'a, Result<(Descriptor, Descriptor), OperationError>> {
+        Box::pin(async move {
+            let command = |leader| {
+                Payload::Propose(encode(&Command::Split {
+                    generation: parent.generation,
+                    key: key.clone(),
+                    child,
+                    leader,
+                }))
+            };
+            let mut attempts = self.attempts(timeout, true);
+            let record = match attempts.send_to_group(parent.group, &command).await {
+                Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
+                    let record = self.describe(parent.group, attempts.backoff.remaining()).await.ok();
+                    match record {
+                        Some(record) if record.descriptor.next == Some(child) => record,
+                        // An earlier attempt may still be in flight, or the partition has changed again.
+                        _ => return Err(uncertain(&rejection)),
+                    }
                 }
+                Err(error @ OperationError::Rejected(Rejection::Stale(_))) => {
+                    // This updates the route, from which the caller takes the descriptor for its next attempt.
+                    let _ = self.describe(parent.group, attempts.backoff.remaining()).await;
+                    return Err(error);
+                }
+                result => result?,
+            };
+            let (left, right) = parent.split(key, child);
+            if record.descriptor == left {
+                self.routes().learn(&right, &Members::initial(Configuration::clone(&record.members.configuration)));
             }
-            Err(error @ OperationError::Rejected(Rejection::Stale(_))) => {
-                // This updates the route, from which the caller takes the descriptor for its next attempt.
-                let _ = self.describe(parent.group, attempts.backoff.remaining()).await;
-                return Err(error);
-            }
-            result => result?,
-        };
-        let (left, right) = parent.split(key, child);
-        if record.descriptor == left {
-            self.routes().learn(&right, &Members::initial(Configuration::clone(&record.members.configuration)));
-        }
-        Ok((left, right))
+            Ok((left, right))
+        })
     }
 
     /// Starts a merge, and waits until the target has committed or aborted it.
-    pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
-        let timeout = self.context().request_timeout();
-        let mut backoff = self.context().backoff(timeout);
-        let (target, source) = (self.describe(left.group, timeout).await?, self.describe(right.group, timeout).await?);
-        for (record, expected) in [(&target, left), (&source, right)] {
-            if record.descriptor != *expected {
-                return Err(Rejection::Stale(expected.group).into());
-            } else if record.phase != Phase::Serving {
-                return Err(Rejection::Conflict(expected.group).into());
-            }
-        }
-        if target.members.nodes() != source.members.nodes() {
-            return Err(Rejection::NotColocated.into());
-        }
-        let begin = Command::BeginMerge {
-            generation: left.generation,
-            source: right.group,
-            source_generation: right.generation,
-        };
-        let mut attempts = self.attempts(timeout, true);
-        let mut record = match attempts.send_to_group(left.group, |_| Payload::Propose(encode(&begin))).await {
-            // An earlier attempt may have started the merge, and even finished it.
-            Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
-                let has_started = |record: &Arc<Record>| {
-                    record.absorbed == Some(right.group) || matches!(record.phase, Phase::Merging(_))
-                };
-                self.describe(left.group, timeout)
-                    .await
-                    .ok()
-                    .filter(has_started)
-                    .ok_or_else(|| uncertain(&rejection))?
-            }
-            result => result?,
-        };
-        loop {
-            match record.phase {
-                _ if record.absorbed == Some(right.group) => return Ok(left.merge(right)),
-                Phase::Merging(attempt) | Phase::Aborting(attempt) if attempt.source == right.group => {}
-                _ if record.descriptor.next == Some(right.group) => return Err(Rejection::Aborted.into()),
-                _ => {
-                    return Err(Problem::new(Cause::PartitionChanging, "the left partition has changed again")
-                        .into_unknown()
-                        .into());
+    pub(crate) fn merge<'a>(
+        &'a self,
+        left: &'a Descriptor,
+        right: &'a Descriptor,
+    ) -> BoxFuture<'a, Result<Descriptor, OperationError>> {
+        Box::pin(async move {
+            let timeout = self.context().request_timeout();
+            let mut backoff = self.context().backoff(timeout);
+            let (target, source) =
+                (self.describe(left.group, timeout).await?, self.describe(right.group, timeout).await?);
+            for (record, expected) in [(&target, left), (&source, right)] {
+                if record.descriptor != *expected {
+                    return Err(Rejection::Stale(expected.group).into());
+                } else if record.phase != Phase::Serving {
+                    return Err(Rejection::Conflict(expected.group).into());
                 }
             }
-            if !backoff.pause().await {
-                return Err(OperationError::InProgress);
+            if target.members.nodes() != source.members.nodes() {
+                return Err(Rejection::NotColocated.into());
             }
-            record = self.describe(left.group, backoff.remaining()).await.map_err(|_| OperationError::InProgress)?;
-        }
+            let begin = Command::BeginMerge {
+                generation: left.generation,
+                source: right.group,
+                source_generation: right.generation,
+            };
+            let mut attempts = self.attempts(timeout, true);
+            let mut record = match attempts.send_to_group(left.group, &|_| Payload::Propose(encode(&begin))).await {
+                // An earlier attempt may have started the merge, and even finished it.
+                Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
+                    let has_started = |record: &Arc<Record>| {
+                        record.absorbed == Some(right.group) || matches!(record.phase, Phase::Merging(_))
+                    };
+                    self.describe(left.group, timeout)
+                        .await
+                        .ok()
+                        .filter(has_started)
+                        .ok_or_else(|| uncertain(&rejection))?
+                }
+                result => result?,
+            };
+            loop {
+                match record.phase {
+                    _ if record.absorbed == Some(right.group) => return Ok(left.merge(right)),
+                    Phase::Merging(attempt) | Phase::Aborting(attempt) if attempt.source == right.group => {}
+                    _ if record.descriptor.next == Some(right.group) => return Err(Rejection::Aborted.into()),
+                    _ => {
+                        return Err(Problem::new(Cause::PartitionChanging, "the left partition has changed again")
+                            .into_unknown()
+                            .into());
+                    }
+                }
+                if !backoff.pause().await {
+                    return Err(OperationError::InProgress);
+                }
+                record =
+                    self.describe(left.group, backoff.remaining()).await.map_err(|_| OperationError::InProgress)?;
+            }
+        })
     }
 
     /// Checks a split before anything is proposed.

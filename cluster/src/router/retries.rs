@@ -11,6 +11,7 @@ use crate::problem::Problem;
 use crate::routes::{Destination, SharedRoutes};
 use bytes::Bytes;
 use futures_lite::FutureExt;
+use futures_util::future::BoxFuture;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
 use std::sync::Arc;
@@ -206,7 +207,7 @@ impl Attempts<'_> {
     pub(crate) async fn send_request(
         &mut self,
         key: &[u8],
-        payload: impl Fn() -> Payload + Sync,
+        payload: &(dyn Fn() -> Payload + Sync),
     ) -> Result<Reply, RequestError> {
         let router = self.router;
         if !router.may_serve() {
@@ -227,7 +228,7 @@ impl Attempts<'_> {
     pub(crate) async fn send_to_key(
         &mut self,
         key: &[u8],
-        payload: impl Fn() -> Payload + Sync,
+        payload: &(dyn Fn() -> Payload + Sync),
     ) -> Result<Reply, RequestError> {
         let mut last = None;
         loop {
@@ -277,10 +278,10 @@ impl Attempts<'_> {
     pub(super) async fn send_to_group(
         &mut self,
         group: GroupId,
-        payload: impl Fn(NodeId) -> Payload + Sync,
+        payload: MakePayload<'_>,
     ) -> Result<Arc<Record>, OperationError> {
         self.is_urgent = true;
-        let response = self.send(&|routes| routes.locked().locate_group(group), &payload).await?;
+        let response = self.send(&|routes| routes.locked().locate_group(group), payload).await?;
         match decode_reply(&response)? {
             Reply::Record(record) => {
                 self.router.local.routes().learn_record(&record);
@@ -333,15 +334,17 @@ impl Attempts<'_> {
     }
 
     /// Pauses because of a problem that newer routes would not solve.
-    pub(super) async fn pause_without_refresh(&mut self, problem: Problem) -> Result<(), RequestError> {
-        self.enter_queue(&problem)?;
+    pub(super) fn pause_without_refresh(&mut self, problem: Problem) -> BoxFuture<'_, Result<(), RequestError>> {
+        Box::pin(async move {
+            self.enter_queue(&problem)?;
 
-        let minimum = problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default();
-        if self.backoff.pause_at_least(minimum).await && self.wait_for_turn().await {
-            return Ok(());
-        }
+            let minimum = problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default();
+            if self.backoff.pause_at_least(minimum).await && self.wait_for_turn().await {
+                return Ok(());
+            }
 
-        Err(self.give_up(problem))
+            Err(self.give_up(problem))
+        })
     }
 
     /// Puts an application's request into the queue of its partition, or fails if that queue is full.

@@ -8,6 +8,7 @@ use crate::error::RequestError;
 use crate::local::{LocalGroups, ReplicaIntegrity, Storage};
 use crate::problem::Problem;
 use crate::routes::LockedRoutes;
+use futures_util::future::BoxFuture;
 use raftyard_node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,8 +69,10 @@ impl GroupClient {
     }
 
     /// Returns the last manifest that this node has seen. Waits until the cluster is established.
-    pub(crate) async fn established_manifest(&self) -> Result<Arc<Manifest>, RequestError> {
-        self.router.wait_for_manifest(&mut self.attempts(self.context().request_timeout(), true)).await
+    pub(crate) fn established_manifest(&self) -> BoxFuture<'_, Result<Arc<Manifest>, RequestError>> {
+        Box::pin(async move {
+            self.router.wait_for_manifest(&mut self.attempts(self.context().request_timeout(), true)).await
+        })
     }
 
     pub(crate) fn permanent_failure(&self) -> Option<Problem> {

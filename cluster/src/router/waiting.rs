@@ -4,10 +4,11 @@
 //! that an unavailable partition causes does not grow with the number of its requests.
 
 use crate::environment::Environment;
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use futures_lite::FutureExt;
 use raftyard_node::GroupId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::sync::Mutex;
 use std::task::{Poll, Waker};
@@ -28,14 +29,14 @@ const STAND_IN_INTERVAL: Duration = Duration::from_millis(20);
 const SLEEP_PER_REQUEST: Duration = Duration::from_millis(2);
 
 #[derive(Default)]
-pub(super) struct WaitingRequests(Mutex<BTreeMap<GroupId, Queue>>);
+pub(super) struct WaitingRequests(Mutex<OrderedMap<GroupId, Queue>>);
 
 #[derive(Default)]
 struct Queue {
     tickets: BTreeSet<u64>,
     next_ticket: u64,
     bytes: usize,
-    sleepers: BTreeMap<u64, Waker>,
+    sleepers: OrderedMap<u64, Waker>,
     /// The number of replies that the requests of this queue have received.
     replies: u64,
     /// The time of the last reply, or of the first request.

@@ -8,6 +8,7 @@ use super::rule::{FILL_MARGIN, check_move, fill_percent};
 use super::traffic::Pace;
 use super::{Board, Situation};
 use crate::catalog::{Entry, NodeState};
+use crate::erased::OrderBy;
 use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
@@ -90,7 +91,7 @@ impl Balancer {
 
         let mut targets: Vec<Host> =
             open.filter(|host| reason == OperationReason::Space || lacks_data(host)).cloned().collect();
-        targets.sort_by_key(weight);
+        targets.order_by_key(weight);
         targets
     }
 

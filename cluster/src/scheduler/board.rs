@@ -5,9 +5,10 @@ use super::inventory::Inventory;
 use super::operations::{Operations, Running};
 use super::overview::OperationReason;
 use crate::catalog::{Entry, NodeState};
+use crate::erased::OrderedMap;
 use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of poll intervals for which moves wait after a node was added or removed. An operator who replaces a node
@@ -24,7 +25,7 @@ pub(super) struct Board {
     pub(super) inventory: Inventory,
     pub(super) operations: Operations,
     /// The wanted nodes that have changed in this round.
-    pub(super) assignments: BTreeMap<GroupId, Vec<NodeId>>,
+    pub(super) assignments: OrderedMap<GroupId, Vec<NodeId>>,
     /// The times at which backoffs end.
     backoff_ends: BTreeSet<Duration>,
     /// When a node was last added or removed, or may have been.

@@ -2,11 +2,12 @@
 
 use crate::catalog::controls::Boundaries;
 use crate::catalog::{CATALOG, Head, NodeState};
+use crate::erased::OrderedMap;
 use crate::settings::SharedSettings;
 use crate::vitals::Space;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A node as a place for replicas.
@@ -58,7 +59,7 @@ pub(crate) struct Facts {
     positions: FxHashMap<NodeId, usize>,
     staying: usize,
     /// The number of nodes that accept replicas in each zone. No group has more members than `replicas`, which limits the numbers.
-    pub(super) open_zones: BTreeMap<Option<usize>, usize>,
+    pub(super) open_zones: OrderedMap<Option<usize>, usize>,
 }
 
 impl Host {
@@ -122,7 +123,7 @@ impl Facts {
     pub(crate) fn new(hosts: Vec<Host>, policy: Policy) -> Facts {
         let positions = hosts.iter().enumerate().map(|(position, host)| (host.id, position)).collect();
         let staying = hosts.iter().filter(|host| host.state != NodeState::Leaving).count();
-        let mut open_zones = BTreeMap::new();
+        let mut open_zones = OrderedMap::new();
         for host in hosts.iter().filter(|host| host.accepts_replicas()) {
             let count = open_zones.entry(host.zone).or_insert(0);
             *count = Head::catalog_replicas(policy.replicas).min(*count + 1);
@@ -192,6 +193,6 @@ impl Facts {
 /// Returns a number for the zone of each node. An empty zone has none, because no other node shares it.
 pub(crate) fn number_zones(head: &Head) -> impl Fn(&str) -> Option<usize> {
     let names: BTreeSet<&str> = head.nodes.values().map(|node| node.spec.zone.as_str()).collect();
-    let numbers: BTreeMap<&str, usize> = names.into_iter().filter(|name| !name.is_empty()).zip(0..).collect();
+    let numbers: OrderedMap<&str, usize> = names.into_iter().filter(|name| !name.is_empty()).zip(0..).collect();
     move |zone| numbers.get(zone).copied()
 }

@@ -5,12 +5,13 @@
 
 use super::facts::Policy;
 use crate::catalog::{CATALOG, Entry, Head, Usage};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::range::map::RangeMap;
 use crate::range::{Descriptor, KeyRange};
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 /// A partition that is about to be split for its load weighs this much more than an idle one, which weighs 1.
@@ -41,7 +42,7 @@ struct Totals {
     /// The partitions that have a member on the node, or that are wanted there.
     groups: BTreeSet<GroupId>,
     /// The partitions that are wanted on the node, for each other node that should lead some of them.
-    followed: BTreeMap<NodeId, BTreeSet<GroupId>>,
+    followed: OrderedMap<NodeId, BTreeSet<GroupId>>,
     replicas: u64,
     bytes: u64,
     leader_weight: u64,
@@ -242,7 +243,7 @@ pub(super) fn bytes_of(entry: &Entry) -> u64 {
 /// The nodes of a group's voters, the wanted leader first.
 pub(super) fn voters_of(entry: &Entry) -> Vec<NodeId> {
     let mut voters: Vec<NodeId> = entry.members.configuration.voters().map(|voter| voter.node).collect();
-    voters.sort_by_key(|node| entry.wanted.iter().position(|wanted| wanted == node).unwrap_or(usize::MAX));
+    voters.order_by_key(|node| entry.wanted.iter().position(|wanted| wanted == node).unwrap_or(usize::MAX));
     voters
 }
 

@@ -9,6 +9,7 @@ use super::inventory::{cycle_after, is_placed};
 use super::overview::OperationReason;
 use super::{Board, Situation};
 use crate::catalog::{CATALOG, Entry, NodeState};
+use crate::erased::OrderBy;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use std::cmp::Reverse;
@@ -74,7 +75,7 @@ impl Leaders {
             let pairs = inventory.leaders_of(host.id).map(|leader| (leader, host.id));
             self.uneven.extend(pairs.filter(|pair| gap(*pair, situation) > 1 + tolerance));
         }
-        self.uneven.make_contiguous().sort_by_cached_key(|pair| Reverse(gap(*pair, situation)));
+        self.uneven.make_contiguous().order_by_key(|pair| Reverse(gap(*pair, situation)));
     }
 
     /// Continues the review. Returns whether it has moved a leader.

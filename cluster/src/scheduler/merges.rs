@@ -7,10 +7,11 @@ use super::overview::OperationReason;
 use super::rule::{check_move, keeps_spread};
 use super::{Board, Situation};
 use crate::catalog::{Command, Entry};
+use crate::erased::OrderedMap;
 use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Maximum number of merges in progress in a small cluster. A large cluster has four per node.
@@ -23,7 +24,7 @@ const CHECKED_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Merges {
     /// The merges that the catalog lists, by their targets.
-    pub(super) running: BTreeMap<GroupId, RunningMerge>,
+    pub(super) running: OrderedMap<GroupId, RunningMerge>,
     /// When each partition was first seen or last split. A merge does not restart this time, or empty partitions could only be halved
     /// once per `merge_after`.
     born: FxHashMap<GroupId, Duration>,
@@ -109,7 +110,7 @@ impl Merges {
 
     fn cancel_failed(&mut self, board: &mut Board) -> Vec<Command> {
         let mut commands = Vec::new();
-        for (group, merge) in &mut self.running {
+        for (group, merge) in self.running.iter_mut() {
             let situation = board.situation();
             let Some(target) = situation.inventory.get(*group) else { continue };
             let Some(source) = situation.inventory.right_of(target) else { continue };

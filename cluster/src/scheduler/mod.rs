@@ -27,6 +27,7 @@ pub(crate) use overview::Overview;
 pub use overview::{OperationReason, OperationState, OperationStatus};
 
 use crate::catalog::{CATALOG, Catalog, Command, Entry, Head, NodeChange, NodeState};
+use crate::erased::OrderBy;
 use crate::vitals::{EPOCH, Handover};
 use balance::{Again, Balancer, SEARCHED_MAX};
 use board::{Board, Situation};
@@ -206,7 +207,7 @@ impl Scheduler {
         });
         let mut listed: Vec<OperationStatus> = moves.chain(merges).collect();
         let mut counts = vec![(OperationState::Running, listed.len())];
-        listed.sort_by_key(|operation| operation.reason);
+        listed.order_by_key(|operation| operation.reason);
         listed.truncate(LISTED_MAX);
         for state in OperationState::ALL.into_iter().skip(1) {
             let waiting = self.queue.in_state(state).take(LISTED_MAX);

@@ -6,10 +6,10 @@ use super::overview::OperationReason;
 use super::space::Ledger;
 use super::traffic::{Pace, Traffic};
 use crate::catalog::Entry;
+use crate::erased::OrderedMap;
 use crate::vitals::Handover;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The number of poll intervals without progress after which an operation fails.
@@ -40,7 +40,7 @@ pub(super) struct Running {
 
 #[derive(Debug, Default)]
 pub(super) struct Operations {
-    pub(super) running: BTreeMap<GroupId, Running>,
+    pub(super) running: OrderedMap<GroupId, Running>,
     pub(super) ledger: Ledger,
     /// Each round counts these totals again, because sizes change and moves are held up.
     shares: FxHashMap<NodeId, Share>,
@@ -119,7 +119,7 @@ impl Operations {
 
     pub(super) fn recount(&mut self, facts: &Facts, inventory: &Inventory, now: Duration) {
         self.shares.clear();
-        for (group, operation) in &mut self.running {
+        for (group, operation) in self.running.iter_mut() {
             let Some(entry) = inventory.get(*group) else { continue };
             operation.bytes = bytes_of(entry);
             operation.count(entry, facts, now, &mut self.shares);

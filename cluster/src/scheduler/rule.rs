@@ -10,6 +10,7 @@ use super::operations::Running;
 use super::overview::{OperationReason, OperationState};
 use super::traffic::{Pace, is_growth};
 use crate::catalog::{Entry, NodeState};
+use crate::erased::OrderBy;
 use raftyard_node::{GroupId, NodeId};
 use std::cmp::Reverse;
 
@@ -144,7 +145,7 @@ pub(super) fn worst_first(group: GroupId, nodes: &[NodeId], situation: Situation
     let facts = situation.facts;
     let mut sorted = nodes.to_vec();
 
-    sorted.sort_by_key(|&node| {
+    sorted.order_by_key(|&node| {
         // A drained node that has stopped may return, so it still represents its zone.
         let is_leaving = facts.state_of(node) == NodeState::Leaving;
         let is_gone = facts.is_gone(node, group);

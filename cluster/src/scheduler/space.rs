@@ -4,9 +4,10 @@
 //! replica after the next compaction, if at all. The estimates count each byte once in all of these cases.
 
 use super::facts::{Host, Policy};
+use crate::erased::OrderedMap;
 use crate::vitals::SpaceAccount;
 use raftyard_node::NodeId;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// The number of policy intervals after which a node's free space is trusted to show a finished copy.
@@ -17,7 +18,7 @@ pub(super) const FREED_WITHIN: u32 = 360;
 /// The accounts of the nodes that report their space.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    accounts: BTreeMap<NodeId, Account>,
+    accounts: OrderedMap<NodeId, Account>,
 }
 
 #[derive(Debug, Default)]

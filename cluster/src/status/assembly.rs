@@ -3,6 +3,7 @@
 use super::{CatalogStatus, ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::{CATALOG, Entry, Head, Manifest, NodeRecord, Usage};
 use crate::controller::{NodeReport, Survey, View};
+use crate::erased::OrderedMap;
 use crate::quarantine::{Observation, Origin, QuarantineReason, QuarantinedReplica, is_beyond_checking};
 use crate::scheduler::{OperationReason, OperationStatus};
 use crate::settings::SharedSettings;
@@ -11,7 +12,6 @@ use crate::store::PartitionStore;
 use crate::store::units::divided_unit;
 use crate::vitals::NodeCondition;
 use raftyard_node::{Configuration, GroupId, NodeId};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -21,7 +21,7 @@ struct Sources<'a> {
     manifest: Option<&'a Manifest>,
     /// `None` until the cluster has an identity.
     survey: Option<&'a Survey>,
-    operations: BTreeMap<GroupId, &'a OperationStatus>,
+    operations: OrderedMap<GroupId, &'a OperationStatus>,
     /// The number of voters that a partition should have.
     copies: usize,
     split_bytes: u64,

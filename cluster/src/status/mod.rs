@@ -16,6 +16,7 @@ pub use problems::{ClusterProblem, ProblemKind};
 use crate::catalog::{CATALOG, NodeState, Usage};
 use crate::config::NodeSpec;
 use crate::controller::ClusterEvent;
+use crate::erased::OrderBy;
 use crate::error::Rejection;
 use crate::identity::ClusterId;
 use crate::job_status::JobStatus;
@@ -272,7 +273,7 @@ impl ClusterStatus {
     /// The partitions that have a problem, the most serious first.
     pub(crate) fn troubled_partitions(&self) -> Vec<&PartitionStatus> {
         let mut troubled: Vec<_> = self.partitions.iter().filter(|own| own.problem.is_some()).collect();
-        troubled.sort_by_key(|partition| partition.problem.map(ProblemKind::from));
+        troubled.order_by_key(|partition| partition.problem.map(ProblemKind::from));
         troubled
     }
 

@@ -4,10 +4,10 @@ use super::remedies::{self, Remedy};
 use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
 use crate::catalog::NodeState;
 use crate::display::{counted, duration, ids, named_nodes, printable};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::quarantine::Divergence;
 use crate::scheduler::{OperationReason, OperationState};
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeMap;
 use std::fmt;
 
 /// Maximum number of partitions that a problem names.
@@ -16,7 +16,7 @@ const NAMED_MAX: usize = 10;
 const DETAILED_MAX: usize = 5;
 
 /// For each node, the labels of the causes with which its requests have failed, and the numbers of those requests.
-pub(crate) type RequestFailures = BTreeMap<NodeId, Vec<(String, u64)>>;
+pub(crate) type RequestFailures = OrderedMap<NodeId, Vec<(String, u64)>>;
 
 /// Something that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -217,7 +217,7 @@ pub(super) fn find(status: &ClusterStatus, failures: &RequestFailures) -> Vec<Cl
     problems.extend(OperationState::ALL.into_iter().filter_map(|state| of_operations(status, state)));
     problems.extend(of_requests(failures));
 
-    problems.sort_by_key(|problem| problem.kind);
+    problems.order_by_key(|problem| problem.kind);
     problems
 }
 
@@ -282,7 +282,7 @@ fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> 
 
 fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {
     let mut problems = Vec::<ClusterProblem>::new();
-    let mut groups = BTreeMap::<PartitionProblem, Vec<GroupId>>::new();
+    let mut groups = OrderedMap::<PartitionProblem, Vec<GroupId>>::new();
 
     for partition in &status.partitions {
         let Some(problem) = partition.problem else { continue };
@@ -422,7 +422,7 @@ fn of_operations(status: &ClusterStatus, state: OperationState) -> Option<Cluste
 }
 
 fn of_requests(failures: &RequestFailures) -> Vec<ClusterProblem> {
-    let mut by_cause = BTreeMap::<&str, (Vec<NodeId>, usize)>::new();
+    let mut by_cause = OrderedMap::<&str, (Vec<NodeId>, usize)>::new();
     for (node, causes) in failures {
         for (label, count) in causes {
             let (nodes, total) = by_cause.entry(label).or_default();

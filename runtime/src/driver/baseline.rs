@@ -206,7 +206,7 @@ fn round_trips(socket: TcpStream, driver: IoDriver, should_continue: Rounds<'_>)
                 _ => {}
             })?;
             if ended {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+                return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
         }
         if !should_continue(begin.elapsed()) {

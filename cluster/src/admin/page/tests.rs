@@ -29,7 +29,7 @@ fn quarantine(inputs: &mut Inputs, position: usize, replicas: usize, error: &str
 
 /// Fills every list, and puts `text` wherever a user, a store or another node can.
 fn status_with_text(mut inputs: Inputs, text: &str) -> ClusterStatus {
-    for (id, node) in &mut inputs.head.nodes {
+    for (id, node) in inputs.head.nodes.iter_mut() {
         node.spec.zone = format!("{id}{text}").chars().take(ZONE_BYTES_MAX).collect();
         inputs.view.notes.problems.insert(*id, text.to_owned());
     }
@@ -142,7 +142,7 @@ fn a_card_shows_the_health_and_the_driver_of_its_node() {
 #[ignore = "scripts/pages/cluster_page.sh runs it, and opens the page in a browser"]
 fn write_the_page_of_a_large_cluster() {
     let mut inputs = Inputs::new(12, (1..100_000).map(|index| format!("user/{index:06}")));
-    for (id, node) in &mut inputs.head.nodes {
+    for (id, node) in inputs.head.nodes.iter_mut() {
         node.spec.zone = format!("rack-{}", id.0 % 3);
     }
     quarantine(&mut inputs, 31_000, 1, "block checksum mismatch in <data>/000412.sst");

@@ -9,6 +9,7 @@ use crate::partition::{Attempt, Command, Import, ImportStep, Query, Record, Repl
 use crate::problem::Problem;
 use crate::router::{GroupClient, Payload, unexpected};
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, ReadMode};
@@ -107,36 +108,46 @@ pub(super) async fn locate(cluster: &ClusterClient, key: &[u8]) -> Result<Arc<Re
     persist(cluster, || locate_once(&cluster.groups, key)).await
 }
 
-pub(super) async fn locate_once(groups: &GroupClient, key: &[u8]) -> Result<Arc<Record>, OperationError> {
-    let query = encode(&Query::Describe);
-    let mut attempts = groups.attempts(groups.context().request_timeout(), true);
+pub(super) fn locate_once<'a>(
+    groups: &'a GroupClient,
+    key: &'a [u8],
+) -> BoxFuture<'a, Result<Arc<Record>, OperationError>> {
+    Box::pin(async move {
+        let query = encode(&Query::Describe);
+        let mut attempts = groups.attempts(groups.context().request_timeout(), true);
 
-    loop {
-        let reply = attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await?;
-        let Reply::Record(record) = reply else { return Err(unexpected(&reply).into()) };
+        loop {
+            let reply = attempts.send_to_key(key, &|| Payload::Read(ReadMode::Index, query.clone())).await?;
+            let Reply::Record(record) = reply else { return Err(unexpected(&reply).into()) };
 
-        groups.routes().learn_record(&record);
-        if record.owns(key) {
-            return Ok(record);
+            groups.routes().learn_record(&record);
+            if record.owns(key) {
+                return Ok(record);
+            }
+            attempts.pause(Problem::new(Cause::PartitionChanging, "the partition is being split or merged")).await?;
         }
-        attempts.pause(Problem::new(Cause::PartitionChanging, "the partition is being split or merged")).await?;
-    }
+    })
 }
 
 /// Checks whether the partition of `key` has data.
-pub(super) async fn inspect(cluster: &ClusterClient, key: &Bytes) -> Result<Inspection, OperationError> {
-    let query = encode_extended(&Query::Inspect { key: key.clone() }, Some(cluster.context.environment().nonce()));
+pub(super) fn inspect<'a>(
+    cluster: &'a ClusterClient,
+    key: &'a Bytes,
+) -> BoxFuture<'a, Result<Inspection, OperationError>> {
+    Box::pin(async move {
+        let query = encode_extended(&Query::Inspect { key: key.clone() }, Some(cluster.context.environment().nonce()));
 
-    let request = || async {
-        let mut attempts = cluster.groups.attempts(cluster.context.request_timeout(), true);
-        attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await
-    };
-    match cluster.catalog.repeat_while_slow(key, request).await? {
-        Reply::Inspected(record, has_data) => {
-            cluster.groups.routes().learn_record(&record);
-            Ok(Inspection { record, has_data })
+        let request = || async {
+            let mut attempts = cluster.groups.attempts(cluster.context.request_timeout(), true);
+            attempts.send_to_key(key, &|| Payload::Read(ReadMode::Index, query.clone())).await
+        };
+        match cluster.catalog.repeat_while_slow(key, request).await? {
+            Reply::Inspected(record, has_data) => {
+                cluster.groups.routes().learn_record(&record);
+                Ok(Inspection { record, has_data })
+            }
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(unexpected(&other).into()),
         }
-        Reply::Rejected(rejection) => Err(rejection.into()),
-        other => Err(unexpected(&other).into()),
-    }
+    })
 }

@@ -14,10 +14,10 @@ use crate::config::{FRESH_FOR, NodeSpec};
 use crate::context::NodeContext;
 use crate::controller::messages::{Intent, Introduction};
 use crate::controller::warnings::Warnings;
+use crate::erased::concurrent::join_all;
 use crate::local::{LocalGroups, Storage, Transaction};
 use crate::lock::lock;
 use crate::router::{Membership, MembershipTracker, NodeViews};
-use futures_util::future::join_all;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Unavailable;
 use raftyard_node::service::{Conflict, Refusal};
@@ -108,7 +108,7 @@ impl OldCopyGuard {
         let started = context.now();
         let lone = self.lone_catalog().await?;
 
-        while let Some((node, address)) = awaited.first_key_value() {
+        while let Some((node, address)) = awaited.iter().next() {
             let reason = self.explain_wait(*node, address);
             if context.now().saturating_sub(started) >= context.poll_interval() * FRESH_FOR / 4 {
                 warnings.log(&reason);

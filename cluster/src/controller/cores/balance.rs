@@ -3,9 +3,9 @@
 //! The ids of the groups already spread many similar partitions evenly. A move copies a log and needs new connections,
 //! so it is worthwhile only if a few busy partitions keep sharing a core.
 
+use crate::erased::OrderedMap;
 use raftyard_node::GroupId;
 use raftyard_node::cores::CoreId;
-use std::collections::BTreeMap;
 
 /// A core must be overloaded for this many windows in a row.
 const WINDOWS_MIN: u32 = 3;
@@ -33,12 +33,12 @@ pub(crate) struct CoreBalance {
     /// For each core, the number of consecutive windows in which a move would have relieved it.
     overloaded_for: Vec<u32>,
     /// The number of windows for which each partition still stays on its core.
-    resting: BTreeMap<GroupId, u32>,
+    resting: OrderedMap<GroupId, u32>,
 }
 
 impl CoreBalance {
     pub(crate) fn new(cores: u16) -> CoreBalance {
-        CoreBalance { overloaded_for: vec![0; cores.into()], resting: BTreeMap::new() }
+        CoreBalance { overloaded_for: vec![0; cores.into()], resting: OrderedMap::new() }
     }
 
     /// Returns the move to make after a window. A core with at most `busy_load` requests per second keeps its replicas.

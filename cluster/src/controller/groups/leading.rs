@@ -9,6 +9,7 @@ use crate::controller::merging;
 use crate::controller::splitter::Splitter;
 use crate::controller::view::Placement;
 use crate::controller::work::Work;
+use crate::erased::OrderBy;
 use crate::local::{LocalGroups, ReplicaIntegrity};
 use crate::partition::{Command, Phase, Record};
 use crate::router::{GroupClient, NodeViews};
@@ -122,7 +123,7 @@ impl GroupLeader {
         let differing = self.integrity.differing_nodes(status.group, configuration);
         let mut wanted = wanted.to_vec();
         self.auditor.sort_leaders(status.group, &mut wanted);
-        wanted.sort_by_key(|node| differing.contains(node));
+        wanted.order_by_key(|node| differing.contains(node));
 
         let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
         let alive = cluster.catalog.view().alive.clone();

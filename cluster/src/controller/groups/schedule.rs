@@ -1,8 +1,9 @@
 //! The order in which the controller visits groups.
 
 use super::Visit;
+use crate::erased::OrderedMap;
 use raftyard_node::GroupId;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 /// Maximum number of groups that are looked at concurrently.
 const VISITS_MAX: usize = 256;
@@ -18,7 +19,7 @@ pub(super) struct Schedule {
     /// Groups that have changed during their current visit.
     changed_again: BTreeSet<GroupId>,
     visiting: BTreeSet<GroupId>,
-    pending: BTreeMap<GroupId, Visit>,
+    pending: OrderedMap<GroupId, Visit>,
     /// The pending groups whose turn has come. They are visited after the groups that have changed.
     due: VecDeque<GroupId>,
     /// The pending group that was retried last. The next round starts with it, so that every group is first at some

@@ -4,18 +4,18 @@ use super::Auditor;
 use super::observations::Observations;
 use crate::codec::{Tagged, decode, encode};
 use crate::controller::messages::{Condition, IntegrityCall, ListFields, Message, take_message};
+use crate::erased::OrderedMap;
+use crate::erased::concurrent::join_all;
 use crate::local::{BlockingStore, Digest};
 use crate::partition::{Query, Record};
 use crate::quarantine::{Mark, QuarantinedReplica};
 use crate::router::Network;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::errors::{Cause, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId};
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Some quarantined replicas, in the order of their groups and nodes. An empty page is the last one.
@@ -125,7 +125,7 @@ impl Auditor {
     }
 
     /// Returns the marks of the voters that reply, and that can apply the partition's latest entries.
-    pub(in crate::controller) async fn marks_of_voters(&self, partition: &Record) -> BTreeMap<NodeId, Mark> {
+    pub(in crate::controller) async fn marks_of_voters(&self, partition: &Record) -> OrderedMap<NodeId, Mark> {
         let read = async |voter: Member| {
             self.groups.query_replica(partition.group(), voter.node, encode(&Query::Describe)).await?;
             let condition = inspect(&self.network, partition.group(), voter, self.context.request_timeout()).await?;
@@ -197,7 +197,7 @@ impl Auditor {
     }
 
     fn list(&self, after: Option<(GroupId, NodeId)>, bytes_max: usize) -> Page {
-        let mut known = BTreeMap::new();
+        let mut known = OrderedMap::new();
 
         for (group, case) in &self.state().cases {
             let peers = case.quarantined().filter(|replica| replica.node != self.local.node_id());

@@ -49,7 +49,7 @@ impl<'a> Capture<'a> {
             let mut attempts = groups.attempts(timeout, true);
             attempts.is_urgent = true;
 
-            let result = attempts.send_to_key(&range.start, || Payload::Propose(command.clone())).await;
+            let result = attempts.send_to_key(&range.start, &|| Payload::Propose(command.clone())).await;
             explain_stop(groups, &range.start, result).await
         };
         let reply = match catalog {

@@ -3,9 +3,9 @@
 
 use super::comparison::Comparison;
 use crate::controller::messages::Condition;
+use crate::erased::OrderedMap;
 use crate::quarantine::{Mark, QuarantinedReplica};
 use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The number of poll intervals for which a replacement must have been possible before it starts. The partition has one
@@ -20,8 +20,8 @@ const COPY_BACKOFF_MAX: u32 = 6;
 #[derive(Debug, Default)]
 pub(super) struct Case {
     /// The members whose data is not trusted.
-    marks: BTreeMap<ReplicaId, (NodeId, Mark)>,
-    failed_copies: BTreeMap<NodeId, u32>,
+    marks: OrderedMap<ReplicaId, (NodeId, Mark)>,
+    failed_copies: OrderedMap<NodeId, u32>,
     /// The members that could take part in a comparison at the last visit.
     available: Vec<ReplicaId>,
     /// The faulty replica that is next to be replaced, and since when that has been possible.

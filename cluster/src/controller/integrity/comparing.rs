@@ -7,14 +7,17 @@ use super::comparison::{Comparison, Finding, Reading};
 use super::verification::Verification;
 use crate::codec::encode;
 use crate::controller::client::CatalogClient;
+use crate::erased::OrderBy;
+use crate::erased::concurrent;
+use crate::erased::concurrent::join_all;
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Digest;
 use crate::partition::{Command, Content, Reply};
 use crate::quarantine::Ruling;
 use crate::range::{Descriptor, KeyRange};
 use crate::router::{GroupClient, Network, Payload, unexpected};
-use futures_util::future::{join, join_all};
-use futures_util::stream::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::future::join;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, NodeId};
 use std::time::Duration;
@@ -77,7 +80,7 @@ impl Auditor {
 
         // In a tie, earlier releases have listed only the followers, and a program may act on the first node.
         let mut verification = summarise(&comparison);
-        verification.differing.sort_by_key(|node| *node == self.context.node_id());
+        verification.differing.order_by_key(|node| *node == self.context.node_id());
 
         self.note_comparison(group, Some(comparison));
         Some(verification)
@@ -95,7 +98,7 @@ impl Auditor {
             self.note_comparison(group, comparison);
         };
 
-        self.queue.1.stream().for_each_concurrent(COMPARISONS_MAX, run).await;
+        concurrent::for_each(self.queue.1.stream(), COMPARISONS_MAX, run).await;
     }
 
     /// Returns whether a recent comparison meets a requirement. Otherwise, it requests another comparison.
@@ -239,28 +242,30 @@ async fn read(
 
 /// Commits rulings in the log of each partition that has keys of `range` by now. A replica applies its ruling before it
 /// serves any later read, even if it is down at the moment.
-pub(in crate::controller) async fn publish(
-    groups: &GroupClient,
-    range: &KeyRange,
-    rulings: &[(NodeId, Ruling)],
-) -> Result<(), RequestError> {
-    let mut next = (!rulings.is_empty()).then(|| range.start.clone());
+pub(in crate::controller) fn publish<'a>(
+    groups: &'a GroupClient,
+    range: &'a KeyRange,
+    rulings: &'a [(NodeId, Ruling)],
+) -> BoxFuture<'a, Result<(), RequestError>> {
+    Box::pin(async move {
+        let mut next = (!rulings.is_empty()).then(|| range.start.clone());
 
-    while let Some(start) = next.filter(|start| range.contains(start)) {
-        let rest = KeyRange { start: start.clone(), end: range.end.clone() };
-        let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
+        while let Some(start) = next.filter(|start| range.contains(start)) {
+            let rest = KeyRange { start: start.clone(), end: range.end.clone() };
+            let command = encode(&Command::Judge { range: rest, rulings: rulings.to_vec() });
 
-        let mut attempts = groups.attempts(groups.context().request_timeout(), true);
-        attempts.is_urgent = true;
-        let record = match attempts.send_to_key(&start, || Payload::Propose(command.clone())).await? {
-            Reply::Record(record) => record,
-            other => return Err(unexpected(&other)),
-        };
+            let mut attempts = groups.attempts(groups.context().request_timeout(), true);
+            attempts.is_urgent = true;
+            let record = match attempts.send_to_key(&start, &|| Payload::Propose(command.clone())).await? {
+                Reply::Record(record) => record,
+                other => return Err(unexpected(&other)),
+            };
 
-        // A status that follows should show the result.
-        let timeout = groups.context().poll_interval() * PATIENCE;
-        join_all(rulings.iter().map(|(node, _)| catch_up(groups, &record, *node, timeout))).await;
-        next = record.descriptor.range.end.clone();
-    }
-    Ok(())
+            // A status that follows should show the result.
+            let timeout = groups.context().poll_interval() * PATIENCE;
+            join_all(rulings.iter().map(|(node, _)| catch_up(groups, &record, *node, timeout))).await;
+            next = record.descriptor.range.end.clone();
+        }
+        Ok(())
+    })
 }

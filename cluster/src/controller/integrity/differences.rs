@@ -9,9 +9,9 @@ use crate::codec::{decode, encode};
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::Message;
 use crate::controller::work::Work;
+use crate::erased::concurrent;
 use crate::error::Rejection;
 use crate::quarantine::{Divergence, Observation};
-use futures_util::stream::StreamExt;
 use raftyard_node::status::GroupStatus;
 use raftyard_node::{GroupId, NodeId};
 use std::time::Duration;
@@ -103,7 +103,7 @@ impl Auditor {
             self.note_verification(group, other, verification.as_ref());
         };
 
-        self.inquiries.1.stream().for_each_concurrent(INQUIRIES_MAX, run).await;
+        concurrent::for_each(self.inquiries.1.stream(), INQUIRIES_MAX, run).await;
     }
 
     async fn request_verification(&self, catalog: Option<&CatalogClient>, group: GroupId) -> Option<Verification> {

@@ -8,16 +8,17 @@ use super::calls::inspect;
 use super::capture::Capture;
 use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
+use crate::erased::OrderedMap;
+use crate::erased::concurrent;
+use crate::erased::concurrent::join_all;
 use crate::local::{Digest, LocalGroups, ReplicaIntegrity, Symptom};
 use crate::partition::{Content, QueryFailure, Record, Reply};
 use crate::quarantine::QuarantineReason;
 use crate::router::{GroupClient, Network, NodeViews};
 use bytes::Bytes;
-use futures_util::future::join_all;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, Member, Node};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Maximum number of partitions that are investigated at a time.
@@ -63,7 +64,7 @@ impl Investigator {
     }
 
     pub(in crate::controller) async fn run(&self) {
-        let mut failed_queries = BTreeMap::<GroupId, u32>::new();
+        let mut failed_queries = OrderedMap::<GroupId, u32>::new();
 
         loop {
             self.context.sleep(self.context.poll_interval()).await;
@@ -82,7 +83,7 @@ impl Investigator {
             // Only an established cluster can replace the replica.
             if self.catalog.is_established() {
                 let run = |(group, symptom)| async move { self.investigate(group, &symptom).await };
-                stream::iter(symptoms).for_each_concurrent(INVESTIGATIONS_MAX, run).await;
+                concurrent::for_each(stream::iter(symptoms), INVESTIGATIONS_MAX, run).await;
             }
         }
     }
@@ -143,7 +144,7 @@ impl Investigator {
     }
 }
 
-async fn fails_only_here<F: Future<Output = Trial>>(
+async fn fails_only_here<F: Future<Output = Trial> + Send>(
     own: Member,
     peers: Vec<Member>,
     repeat: impl Fn(Member) -> F,

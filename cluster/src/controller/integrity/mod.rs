@@ -27,13 +27,14 @@ pub use verification::Verification;
 pub(crate) use verifier::{Verifier, verify};
 
 use crate::context::NodeContext;
+use crate::erased::OrderedMap;
 use crate::local::{BlockingStore, LocalGroups, ReplicaIntegrity, Storage};
 use crate::lock::lock;
 use crate::router::{GroupClient, Network, NodeViews};
 use case::Case;
 use differences::Inquiry;
 use raftyard_node::{GroupId, Node, NodeId};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The number of poll intervals between two attempts to store the marks.
@@ -63,12 +64,12 @@ type Suspects = (GroupId, NodeId);
 #[derive(Default)]
 struct State {
     /// The partitions that this node leads, while they have a doubtful replica or are moving.
-    cases: BTreeMap<GroupId, Case>,
+    cases: OrderedMap<GroupId, Case>,
     /// The partitions whose comparison is queued or running.
     comparing: BTreeSet<GroupId>,
-    inquiries: BTreeMap<GroupId, Inquiry>,
+    inquiries: OrderedMap<GroupId, Inquiry>,
     /// The `failed_copies` of this node's replicas. They outlast its leadership.
-    failed_copies: BTreeMap<GroupId, u32>,
+    failed_copies: OrderedMap<GroupId, u32>,
     /// The partitions whose quarantined replica on this node has handed its leadership to a draining node.
     led_by_draining: BTreeSet<GroupId>,
     is_draining: bool,

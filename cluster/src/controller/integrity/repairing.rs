@@ -8,9 +8,10 @@ use super::unblocking::waits_for_snapshot;
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::IntegrityCall;
 use crate::controller::work::Work;
+use crate::erased::OrderBy;
+use crate::erased::concurrent::join_all;
 use crate::quarantine::{Mark, QuarantineReason};
 use crate::steps::{Step, is_healthy};
-use futures_util::future::join_all;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{GroupId, Member, NodeId, ReplicaId};
@@ -103,7 +104,7 @@ impl Auditor {
 
     /// Moves the nodes that should not lead to the end of the list.
     pub(in crate::controller) fn sort_leaders(&self, group: GroupId, nodes: &mut [NodeId]) {
-        self.with_case(group, |case| nodes.sort_by_key(|node| case.rank(*node)));
+        self.with_case(group, |case| nodes.order_by_key(|node| case.rank(*node)));
     }
 
     /// Returns the next step that moves the leadership away, if this replica is quarantined or its copies have failed,

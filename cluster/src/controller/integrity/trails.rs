@@ -4,12 +4,13 @@
 
 use crate::codec::{Tagged, decode, encode};
 use crate::controller::messages::{Message, TrailsReply};
+use crate::erased::OrderedMap;
+use crate::erased::concurrent::join_all;
 use crate::local::{Excerpts, LocalGroups, ReplicaIntegrity};
 use crate::router::Network;
-use futures_util::future::join_all;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 /// The number of poll intervals between two reports. Each report costs some time for every partition with a new entry.
 const REPORT_INTERVALS: u32 = 4;
@@ -62,9 +63,9 @@ pub(in crate::controller) fn compare_trails(
 }
 
 /// Omits the groups that have no known leader, or that this node leads.
-fn group_by_leader(local: &LocalGroups, groups: Vec<GroupId>) -> BTreeMap<NodeId, VecDeque<GroupId>> {
+fn group_by_leader(local: &LocalGroups, groups: Vec<GroupId>) -> OrderedMap<NodeId, VecDeque<GroupId>> {
     let routes = local.routes();
-    let mut by_leader = BTreeMap::<NodeId, VecDeque<GroupId>>::new();
+    let mut by_leader = OrderedMap::<NodeId, VecDeque<GroupId>>::new();
 
     for group in groups {
         if let Some(leader) = routes.leader_of(group).filter(|leader| *leader != local.node_id()) {

@@ -7,11 +7,11 @@ use super::Auditor;
 use super::calls::{ask, inspect};
 use crate::codec::encode;
 use crate::controller::messages::IntegrityCall;
+use crate::erased::concurrent::join_all;
 use crate::partition::Command;
 use crate::quarantine::Ruling;
 use crate::range::Descriptor;
 use crate::steps::is_healthy;
-use futures_util::future::join_all;
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{Member, NodeId};
 

@@ -5,10 +5,11 @@
 
 use crate::catalog::{Amendment, Head, MANIFEST_FORMAT, Manifest, Versions};
 use crate::controller::messages::{NodeNotes, Presence};
+use crate::erased::OrderedMap;
 use crate::health::Poll;
 use crate::migrate::{self, Attendee};
 use raftyard_node::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A poll, as the leader has received it.
@@ -25,11 +26,11 @@ pub(crate) struct Contact {
 pub(super) struct Contacts {
     /// How long a poll shows that its sender is alive.
     fresh_for: Duration,
-    members: BTreeMap<NodeId, Contact>,
+    members: OrderedMap<NodeId, Contact>,
     /// The nodes that have not read the catalog yet, or have not promised its versions.
-    newcomers: BTreeMap<NodeId, Contact>,
+    newcomers: OrderedMap<NodeId, Contact>,
     /// Since when each member has polled with the same supported versions, and without a gap.
-    announced_at: BTreeMap<NodeId, Duration>,
+    announced_at: OrderedMap<NodeId, Duration>,
 }
 
 impl Contact {
@@ -52,7 +53,12 @@ impl Contact {
 
 impl Contacts {
     pub(super) const fn new(fresh_for: Duration) -> Contacts {
-        Contacts { fresh_for, members: BTreeMap::new(), newcomers: BTreeMap::new(), announced_at: BTreeMap::new() }
+        Contacts {
+            fresh_for,
+            members: OrderedMap::new(),
+            newcomers: OrderedMap::new(),
+            announced_at: OrderedMap::new(),
+        }
     }
 
     pub(super) fn note_member(&mut self, node: NodeId, contact: Contact) {
@@ -79,7 +85,7 @@ impl Contacts {
     }
 
     /// The number of missing replicas, for each of these nodes that has any.
-    pub(super) fn replicas_missing(&self, nodes: &[NodeId]) -> BTreeMap<NodeId, usize> {
+    pub(super) fn replicas_missing(&self, nodes: &[NodeId]) -> OrderedMap<NodeId, usize> {
         let counts = nodes.iter().filter_map(|node| Some((*node, self.members.get(node)?.replicas_missing)));
         counts.filter(|(_, count)| *count > 0).collect()
     }
@@ -100,7 +106,7 @@ impl Contacts {
     }
 
     /// The input of the failure detection.
-    pub(super) fn polls(&self) -> BTreeMap<NodeId, Poll> {
+    pub(super) fn polls(&self) -> OrderedMap<NodeId, Poll> {
         let poll =
             |contact: &Contact| Poll { at: contact.at, cores: contact.cores, vitals: contact.presence.vitals.clone() };
 

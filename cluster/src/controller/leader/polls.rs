@@ -9,6 +9,7 @@ use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
 use crate::controller::conflicts::Conflicts;
 use crate::controller::messages::{Changes, Notes, PollReply};
+use crate::erased::OrderedMap;
 use crate::health::Poll;
 use crate::identity::ClusterId;
 use crate::local::LocalGroups;
@@ -16,7 +17,6 @@ use crate::lock::lock;
 use crate::migrate;
 use crate::router::{Network, NodeViews};
 use raftyard_node::{Node, NodeId, ReadMode};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ impl PollServer {
         (PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing })), Some(notes))
     }
 
-    pub(super) fn last_polls(&self) -> BTreeMap<NodeId, Poll> {
+    pub(super) fn last_polls(&self) -> OrderedMap<NodeId, Poll> {
         lock(&self.contacts).polls()
     }
 

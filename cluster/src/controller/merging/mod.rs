@@ -9,10 +9,10 @@ pub(crate) use requested::request_merge;
 use super::messages::{Confirmation, Message};
 use super::work::Work;
 use crate::codec::{decode, encode};
+use crate::erased::concurrent::join_all;
 use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::partition::{Attempt, Command, Phase};
 use crate::router::GroupClient;
-use futures_util::future::join_all;
 use raftyard_node::{GroupId, NodeId};
 use std::time::Duration;
 

@@ -8,11 +8,11 @@ use super::Naming;
 use crate::addresses::{Addresses, Search, is_same_address};
 use crate::context::NodeContext;
 use crate::controller::client::CatalogClient;
+use crate::erased::OrderedMap;
 use crate::router::NodeViews;
 use raftyard_node::NodeId;
 use raftyard_node::service::is_local;
 use raftyard_node::settings::HostPort;
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub(in crate::controller) struct Relocation {
     /// This node's address at startup.
     old: SocketAddr,
     /// The listed addresses at startup.
-    stored: BTreeMap<NodeId, SocketAddr>,
+    stored: OrderedMap<NodeId, SocketAddr>,
 }
 
 impl Relocation {

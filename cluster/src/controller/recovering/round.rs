@@ -6,6 +6,7 @@ use crate::codec::{decode, encode};
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::{Message, RecoveryCall, ReplicaPage};
 use crate::controller::view::View;
+use crate::erased::OrderedMap;
 use crate::error::OperationError;
 use crate::partition::Command;
 use crate::range::{Descriptor, KeyRange};
@@ -16,13 +17,13 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Maximum number of partitions on which a round works concurrently.
 const STEPS_MAX: usize = 32;
 
 /// The group that starts at each key.
-type Starts = BTreeMap<Bytes, GroupId>;
+type Starts = OrderedMap<Bytes, GroupId>;
 
 pub(super) struct Round<'a> {
     catalog: &'a CatalogClient,
@@ -31,7 +32,7 @@ pub(super) struct Round<'a> {
     lost: BTreeSet<NodeId>,
     survivors: Vec<NodeId>,
     /// The token of each survivor. A dry run has none.
-    tokens: BTreeMap<NodeId, u64>,
+    tokens: OrderedMap<NodeId, u64>,
 }
 
 impl<'a> Round<'a> {
@@ -49,7 +50,7 @@ impl<'a> Round<'a> {
             groups,
             lost: expelled.chain(lost).copied().collect(),
             survivors: head.survivors(lost).collect(),
-            tokens: BTreeMap::new(),
+            tokens: OrderedMap::new(),
         })
     }
 

@@ -7,10 +7,10 @@ use crate::codec::encode;
 use crate::controller::client::CatalogClient;
 use crate::controller::messages::Message;
 use crate::controller::view::View;
+use crate::erased::concurrent::join_all;
 use crate::local::LocalGroups;
 use crate::range::map::RangeMap;
 use crate::router::Network;
-use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use std::time::Duration;
 

@@ -16,6 +16,8 @@ use crate::codec::{Tagged, decode, encode};
 use crate::config::FRESH_FOR;
 use crate::context::NodeContext;
 use crate::controller::lag::LagSample;
+use crate::erased::concurrent::join_all;
+use crate::erased::{OrderBy, OrderedMap};
 use crate::error::RequestError;
 use crate::job_status::JobStatus;
 use crate::local::LocalGroups;
@@ -23,10 +25,10 @@ use crate::quarantine::{Observation, QuarantinedReplica};
 use crate::router::Network;
 use crate::vitals::{NodeCondition, Space};
 use bytes::Bytes;
-use futures_util::future::{join_all, join3};
+use futures_util::future::join3;
 use raftyard_node::{GroupId, Node, NodeId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The page and the metrics must get the status in time even if a node is really silent.
@@ -39,23 +41,23 @@ const CAUGHT_UP_WITHIN: u32 = 2;
 const LAG_CHECKS: u32 = 6;
 
 /// What the nodes have observed about their replicas of each partition.
-type Observations = BTreeMap<GroupId, Vec<(NodeId, Observation)>>;
+type Observations = OrderedMap<GroupId, Vec<(NodeId, Observation)>>;
 
 /// The replies of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// Each group's leader, and the nodes whose replicas do not respond to it or need a snapshot.
-    pub(crate) leaders: BTreeMap<GroupId, (NodeId, Vec<NodeId>)>,
+    pub(crate) leaders: OrderedMap<GroupId, (NodeId, Vec<NodeId>)>,
     /// `None` if the catalog's leader has not replied, or has only just been elected.
     pub(crate) briefing: Option<Briefing>,
-    pub(crate) quarantined: BTreeMap<(GroupId, NodeId), QuarantinedReplica>,
+    pub(crate) quarantined: OrderedMap<(GroupId, NodeId), QuarantinedReplica>,
     pub(crate) observations: Observations,
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
     pub(crate) lagging: LaggingVoters,
     /// The requests per second of the groups that are not idle, by their leader.
-    pub(crate) loads: BTreeMap<(GroupId, NodeId), u64>,
-    pub(crate) reports: BTreeMap<NodeId, NodeReport>,
+    pub(crate) loads: OrderedMap<(GroupId, NodeId), u64>,
+    pub(crate) reports: OrderedMap<NodeId, NodeReport>,
 }
 
 /// What a node reports about itself. The order of the fields is part of the wire format, so new fields belong
@@ -70,7 +72,7 @@ pub(crate) struct NodeReport {
     /// The label of each cause with which requests have recently failed, and their number.
     pub(crate) failures: Vec<(String, u64)>,
     /// The bytes that have arrived of each incoming snapshot.
-    pub(crate) receiving: BTreeMap<GroupId, u64>,
+    pub(crate) receiving: OrderedMap<GroupId, u64>,
     /// The learners that have their data.
     pub(crate) installed: Vec<GroupId>,
     pub(crate) jobs: Vec<JobStatus>,
@@ -128,10 +130,10 @@ struct Led {
 }
 
 /// Calls `read` with a survey, and with a copy of the catalog that includes the changes that the survey has seen.
-pub(crate) async fn with_survey<T>(
+pub(crate) async fn with_survey<T: Send>(
     catalog: &CatalogClient,
     network: &Network,
-    read: impl Fn(&View, &Head, Option<&Survey>) -> T,
+    read: impl Fn(&View, &Head, Option<&Survey>) -> T + Sync,
 ) -> Result<T, RequestError> {
     catalog.with_current_view(|_, _| ()).await?;
     let mut surveys = 0;
@@ -177,7 +179,7 @@ pub(super) async fn take_survey(
     let mut rows: Vec<_> = rows.collect();
 
     // A deposed leader may not know that yet, and has lost more of its followers than the new one.
-    rows.sort_by_key(|(_, (_, behind))| std::cmp::Reverse(behind.len()));
+    rows.order_by_key(|(_, (_, behind))| std::cmp::Reverse(behind.len()));
     Some(Survey {
         leaders: rows.into_iter().map(|(node, (group, behind))| (group, (node, behind))).collect(),
         briefing,
@@ -203,11 +205,11 @@ async fn ask_for_doubts(
     catalog: &CatalogClient,
     network: &Network,
     nodes: &[NodeId],
-) -> (BTreeMap<(GroupId, NodeId), QuarantinedReplica>, Observations) {
+) -> (OrderedMap<(GroupId, NodeId), QuarantinedReplica>, Observations) {
     let ask = async |node: NodeId| Some((node, list_doubts(network, node, catalog.message_bytes()).await?));
-    let replies: BTreeMap<_, _> = join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect();
+    let replies: OrderedMap<_, _> = join_all(nodes.iter().copied().map(ask)).await.into_iter().flatten().collect();
 
-    let mut quarantined = BTreeMap::new();
+    let mut quarantined = OrderedMap::new();
     let mut observations = Observations::new();
     for (sender, doubts) in &replies {
         let trusted =
@@ -268,7 +270,7 @@ pub(super) async fn list_led(
     let behind = unhealthy.into_iter().map(|status| {
         (status.group, status.peers.iter().filter(|peer| !peer.is_healthy()).map(|peer| peer.node).collect())
     });
-    let mut behind: BTreeMap<GroupId, Vec<NodeId>> = behind.collect();
+    let mut behind: OrderedMap<GroupId, Vec<NodeId>> = behind.collect();
 
     let mut led = local.activities().led().into_iter().filter(|group| *group > after).peekable();
     let rows = take_message(bytes_max, || led.next().map(|group| (group, behind.remove(&group).unwrap_or_default())));

@@ -12,12 +12,14 @@ use crate::codec::encode;
 use crate::config::FRESH_FOR;
 use crate::context::NodeContext;
 use crate::controller::lag::{Behind, LagSample};
+use crate::erased::OrderBy;
+use crate::erased::concurrent::join_all;
 use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::Phase;
 use crate::router::{Network, NodeViews};
 use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
-use futures_util::future::{join_all, join4};
+use futures_util::future::join4;
 use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Node, NodeId};
@@ -349,7 +351,7 @@ fn progress_of_replicas(mut behind: Vec<Behind>, trailing: &[GroupStatus]) -> Pr
     behind.retain(|replica| replica.has_advanced);
 
     let list = |mut replicas: Vec<Behind>| {
-        replicas.sort_by_key(|replica| (replica.is_voter, replica.group));
+        replicas.order_by_key(|replica| (replica.is_voter, replica.group));
         replicas.iter().take(PROGRESS_MAX).map(|replica| (replica.node, replica.group)).collect()
     };
     Progress { behind: nodes, advancing: list(behind), filling: list(filling), ..Progress::default() }

@@ -12,7 +12,7 @@ use raftyard_testkit::Rng;
 #[derive(Default)]
 struct Node {
     states: AuxStates,
-    stored: BTreeMap<Key, Bytes>,
+    stored: OrderedMap<Key, Bytes>,
     changed_records: usize,
     written_bytes: usize,
 }
@@ -128,7 +128,7 @@ fn the_records_restore_the_tables_after_every_write_and_are_all_deleted_in_the_e
 
     node.write(|write| (0..3).for_each(|group| write.delete(group)));
     node.write(|_| {});
-    assert_eq!(node.stored, BTreeMap::new());
+    assert_eq!(node.stored, OrderedMap::new());
 }
 
 #[test]

@@ -60,7 +60,7 @@ impl Partitions {
         self.local.write(write).unwrap();
     }
 
-    fn stored_indexes(&self) -> BTreeMap<u64, u64> {
+    fn stored_indexes(&self) -> OrderedMap<u64, u64> {
         let table = load_records(self.store.records().unwrap()).unwrap().table;
         table.values().map(|hosted| (hosted.record.group().0, hosted.position().index.0)).collect()
     }
@@ -69,7 +69,7 @@ impl Partitions {
 #[test]
 fn a_restart_finds_the_last_position_of_every_partition() {
     for seed in 0..24 {
-        let (mut partitions, mut rng, mut expected) = (Partitions::new(), Rng::new(seed), BTreeMap::new());
+        let (mut partitions, mut rng, mut expected) = (Partitions::new(), Rng::new(seed), OrderedMap::new());
         // A decrease causes a checkpoint, so it must be rare in some runs.
         let (has_deltas, rarity) = (seed % 3 > 0, if seed % 2 == 0 { 20 } else { 1000 });
         for step in 0..200 {
@@ -163,7 +163,7 @@ fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
     let partitions = Partitions::new();
     partitions.write((2..8).map(|group| (group, Some(1))));
     let changes = [2, 3, 4].map(|group| (GroupId(group), Some(LogPosition { index: LogIndex(2), term: Term(1) })));
-    let mut records = BTreeMap::new();
+    let mut records = Changes::new();
     store(&partitions.local.table(), &changes, false, &mut records);
     assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
 }

@@ -1,6 +1,7 @@
 //! Finds the *orphaned* keys, whose partitions will never serve them again, and chooses their new partitions.
 
 use super::groups::{Census, Group, StoredCopy};
+use crate::erased::{OrderBy, OrderedMap};
 use crate::partition::{Attempt, Phase};
 use crate::range::map::Versioned;
 use crate::range::{Descriptor, KeyRange};
@@ -12,7 +13,7 @@ use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// What one census shows. It may be acted on only if the next census [agrees](Assessment::agrees_with).
 #[derive(Debug, Default)]
@@ -24,7 +25,7 @@ pub(crate) struct Assessment {
     /// The live partitions whose right neighbours were replaced, each with its new neighbour.
     pub(crate) relinks: Vec<(Descriptor, GroupId)>,
     /// The partitions that can still elect a leader, by their first keys.
-    pub(crate) live: BTreeMap<Bytes, GroupId>,
+    pub(crate) live: OrderedMap<Bytes, GroupId>,
     /// The live partitions that have a sound copy.
     pub(crate) sound: Vec<Descriptor>,
     /// The generation of the new partitions.
@@ -58,9 +59,9 @@ pub(crate) struct Source {
 
 /// The division of the keys between the live partitions and the orphaned ranges.
 struct Ownership<'a> {
-    groups: BTreeMap<GroupId, Group<'a>>,
+    groups: OrderedMap<GroupId, Group<'a>>,
     /// The newest descriptor of each live partition.
-    live: BTreeMap<GroupId, &'a Descriptor>,
+    live: OrderedMap<GroupId, &'a Descriptor>,
     /// The groups that were merged away or replaced, although their replicas may still run.
     superseded: BTreeSet<GroupId>,
     orphaned: Unclaimed,
@@ -148,7 +149,7 @@ impl Assessment {
     fn choose_copies(&mut self, ownership: &Ownership<'_>, hosts: &[NodeId]) {
         let mut copies: Vec<_> = ownership.groups.values().flat_map(Group::copies).collect();
         copies.retain(|(_, copy)| ownership.orphaned.overlaps(copy.range()));
-        copies.sort_by_key(|(_, copy)| (copy.is_quarantined, Reverse(copy.version())));
+        copies.order_by_key(|(_, copy)| (copy.is_quarantined, Reverse(copy.version())));
 
         let quarantined = &copies[copies.partition_point(|(_, copy)| !copy.is_quarantined)..];
         let mut unclaimed = ownership.orphaned.clone();
@@ -175,7 +176,7 @@ impl Assessment {
             let parts = vec![Choice::new(range, vec![node], Condition::Lost)];
             self.replacements.push(Replacement { node, source: None, parts });
         }
-        self.replacements.sort_by_cached_key(Replacement::order);
+        self.replacements.order_by_key(Replacement::order);
     }
 
     /// A replica that lags behind a split may still create the child. The replacement prevents that on only one node.
@@ -212,10 +213,10 @@ impl<'a> Ownership<'a> {
     fn new(census: &'a Census) -> Ownership<'a> {
         let groups = census.groups();
         let mut descriptors: Vec<&Descriptor> = groups.values().flat_map(Group::descriptors).collect();
-        descriptors.sort_by_key(|descriptor| Reverse(descriptor.generation));
+        descriptors.order_by_key(|descriptor| Reverse(descriptor.generation));
 
         let mut ownership =
-            Ownership { groups, live: BTreeMap::new(), superseded: BTreeSet::new(), orphaned: Unclaimed::all() };
+            Ownership { groups, live: OrderedMap::new(), superseded: BTreeSet::new(), orphaned: Unclaimed::all() };
         let mut unclaimed = Unclaimed::all();
         let mut visited = BTreeSet::new();
 

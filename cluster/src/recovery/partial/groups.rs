@@ -1,12 +1,12 @@
 //! What the survivors know about each group, and whether they can still elect its leader.
 
 use crate::catalog::Entry;
+use crate::erased::OrderedMap;
 use crate::partition::{Attempt, INITIAL_POSITION, Members, Phase, Record};
 use crate::range::Descriptor;
 use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The term comes first, as in an election.
@@ -15,7 +15,7 @@ type Position = (Term, LogIndex);
 /// The replicas of all survivors, and the catalog as it was afterwards. The reports are from different moments.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
-    pub(crate) survivors: BTreeMap<NodeId, Vec<ReplicaReport>>,
+    pub(crate) survivors: OrderedMap<NodeId, Vec<ReplicaReport>>,
     pub(crate) entries: Vec<Entry>,
     /// The survivors that should get the ranges without a copy. There is at least one.
     pub(crate) hosts: Vec<NodeId>,
@@ -57,14 +57,14 @@ pub(crate) struct LogReport {
 #[derive(Default)]
 pub(super) struct Group<'a> {
     pub(super) entry: Option<&'a Entry>,
-    pub(super) replicas: BTreeMap<NodeId, &'a ReplicaReport>,
+    pub(super) replicas: OrderedMap<NodeId, &'a ReplicaReport>,
     /// If this is false, the group will never have another leader.
     pub(super) is_electable: bool,
 }
 
 impl Census {
-    pub(super) fn groups(&self) -> BTreeMap<GroupId, Group<'_>> {
-        let mut groups = BTreeMap::<GroupId, Group<'_>>::new();
+    pub(super) fn groups(&self) -> OrderedMap<GroupId, Group<'_>> {
+        let mut groups = OrderedMap::<GroupId, Group<'_>>::new();
         for entry in &self.entries {
             groups.entry(entry.descriptor.group).or_default().entry = Some(entry);
         }

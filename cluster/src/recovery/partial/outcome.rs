@@ -1,6 +1,7 @@
 //! The operator's view of a recovery in a running cluster.
 
 use super::Assessment;
+use crate::erased::OrderBy;
 use crate::recovery::RecoveredRange;
 use crate::recovery::choice::Choice;
 use crate::recovery::coverage::Unclaimed;
@@ -49,7 +50,7 @@ impl PartialRecovery {
             let ranges = unclaimed.claim(&choice.range);
             self.choices.extend(ranges.into_iter().map(|range| Choice { range, ..choice.clone() }));
         }
-        self.choices.sort_by(|left, right| left.range.start.cmp(&right.range.start));
+        self.choices.order_by(|left, right| left.range.start.cmp(&right.range.start));
     }
 }
 

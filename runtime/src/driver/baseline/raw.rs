@@ -39,7 +39,7 @@ pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds
             break;
         }
     }
-    Ok(std::fs::remove_file(path)?)
+    std::fs::remove_file(path)
 }
 
 pub(super) fn echo(mut socket: TcpStream) -> io::Result<()> {
