@@ -141,6 +141,7 @@ diagnoses! {
         Self::TimedOut => (Cause::TimedOut, Retry),
         Self::Promised { .. } => (Cause::NotReady, Retry),
         Self::Restless | Self::SnapshotInterrupted => (Cause::Interrupted, Retry),
+        Self::NoMajority => (Cause::NoLeader, Retry),
         Self::RemovalDelayed => (Cause::RemovalDelayed, Retry),
         Self::TooManySnapshots => (Cause::Overloaded, Retry),
         Self::AlreadyLeads | Self::TargetNotVoter(_) | Self::NotVoter | Self::LastTerm => (Cause::Conflict, GiveUp),

@@ -104,9 +104,9 @@ impl GroupHandle {
     /// includes.
     ///
     /// During the export, the group keeps serving requests and may move between cores. Any replica except a witness can
-    /// be exported. A follower's export includes the entries that the follower has applied. A leader's export includes
-    /// every write that was acknowledged before the call, even if the leader was only just elected. The guarantee for a
-    /// leader's export holds only if the replica remains the leader throughout the call.
+    /// be exported. The file includes every write that any node acknowledged before the call, so the replica must be in
+    /// contact with a leader that has a majority. If the majority is permanently lost, call
+    /// [`force_membership`](GroupHandle::force_membership) first.
     ///
     /// The file is fsynced and then renamed to `path`, so `path` never holds a partial export. If the process is killed
     /// during the export, it leaves behind a temporary file whose name ends in `.part`. [`Node::limit_snapshots`] does
@@ -114,6 +114,8 @@ impl GroupHandle {
     ///
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
+    /// - [`ControlError::NoMajority`] if the replica reaches no leader with a majority within
+    ///   [`snapshot_timeout`](crate::settings::NodeConfig::snapshot_timeout).
     /// - [`ControlError::NoSnapshot`] if the state machine returns no snapshot, or the replica is a witness.
     /// - [`ControlError::TooManySnapshots`] if the number of exports in progress on the group's core has reached
     ///   [`snapshots_max`](crate::settings::NodeConfig::snapshots_max).

@@ -153,7 +153,6 @@ pub const CLASSES: &[&str] = &[
     "stale read",
     "stale read of an old state",
     "group exported",
-    "leader exported",
     "export restarted",
     "export failed",
     "compacted on request",

@@ -85,6 +85,36 @@ fn imported_group_with_engines_starts_with_the_exported_state() {
     check_import(|cluster, id| cluster.open(NodeId(id), ApplyThreads::new(2, |_| Ok(Text::default()))));
 }
 
+#[test]
+fn replica_that_is_cut_off_fails_to_export_until_it_has_all_acknowledged_writes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("group");
+    let cluster = TestCluster::with_settings(3, |builder| builder.snapshot_timeout(Duration::from_secs(2)));
+    let mut nodes = Vec::from([1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Text::default())));
+    nodes.iter().for_each(|node| node.create_group(cluster.group_of_all(OLD)).wait().expect("created"));
+
+    for cuts_leader in [true, false] {
+        write(&nodes, OLD, "before");
+        nodes.iter().for_each(|node| drop(read(node, OLD)));
+        let leader = eventually("a leader", || nodes[0].group(OLD).status().wait().ok()?.leader);
+        let stale = nodes.remove(nodes.iter().position(|node| (node.id() == leader) == cuts_leader).expect("a node"));
+
+        cluster.cut_off(stale.id(), true);
+        let propose = |node: &Node| node.group(OLD).propose("after").wait().ok();
+        let acknowledged = eventually("a write", || nodes.iter().find_map(propose)).index;
+
+        let error = stale.group(OLD).export(&path).wait().expect_err("the replica lacks a write");
+        assert_eq!((error.root_cause(), error.is_retryable(), path.exists()), (Cause::NoLeader, true, false));
+
+        cluster.cut_off(stale.id(), false);
+        let exported = eventually("an export", || stale.group(OLD).export(&path).wait().ok());
+        assert!(exported.index >= acknowledged);
+
+        std::fs::remove_file(&path).expect("the file exists");
+        nodes.push(stale);
+    }
+}
+
 /// A state machine whose first snapshot does not finish until the flag is cleared.
 struct Slow(Text, Option<Arc<AtomicBool>>);
 

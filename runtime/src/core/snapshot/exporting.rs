@@ -15,7 +15,7 @@ use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
 use crate::request::{Answer, ControlError, Exported, Reply, Unavailable};
-use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket, Role};
+use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket};
 
 type ExportReply = Reply<Result<Exported, ControlError>>;
 
@@ -45,9 +45,9 @@ pub(super) struct Export {
 /// The index that the snapshot of an export must include.
 #[derive(Clone, Copy)]
 enum Target {
-    /// The replica leads, but has not yet committed an entry of its term. It may not know all committed entries.
+    /// The replica has not obtained a read ticket, for example because it knows no leader.
     Unknown,
-    /// The replica leads, and waits until a majority has confirmed that.
+    /// The replica waits until a majority has confirmed the leader's commit index.
     Confirming(ReadTicket),
     Index(LogIndex),
 }
@@ -58,20 +58,14 @@ impl Export {
         self.row == row && (self.restarted || self.source.is_none())
     }
 
-    /// Returns the index that the snapshot must include, once it is known. A leader determines the index as it does for
-    /// a linearizable read. If it loses the leadership first, it exports the entries that it knows to be committed.
+    /// Returns the index that the snapshot must include, once it is known. The index is that of a linearizable read, so it
+    /// covers every write that was acknowledged before the export started.
     fn target(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) -> Option<LogIndex> {
-        let raft = &replicas[self.row].raft;
-        let (leads, commit) = (raft.role() == Role::Leader, raft.commit());
         self.target = match self.target {
             Target::Index(index) => return Some(index),
-            Target::Unknown if !leads => Target::Index(commit),
-            Target::Unknown if raft.entry_term(commit) != Some(raft.term()) => return None,
             Target::Unknown => {
-                match replicas.update(cx, links, self.row, |replica, cx| replica.raft_mut().read_index(cx.now)) {
-                    Ok(ticket) => Target::Confirming(ticket),
-                    Err(_) => return None,
-                }
+                let ticket = replicas.update(cx, links, self.row, |replica, cx| replica.raft_mut().read_index(cx.now));
+                Target::Confirming(ticket.ok()?)
             }
             Target::Confirming(ticket) => {
                 // The confirmation may have arrived with a coalesced heartbeat.
@@ -108,6 +102,9 @@ impl Snapshots {
                 None => cx.answer(Answer::Export(reply, Err(ControlError::SnapshotInterrupted))),
             };
         }
+        if replicas[row].is_witness() || replicas[row].raft.configuration().is_empty() {
+            return cx.answer(Answer::Export(reply, Err(ControlError::NoSnapshot)));
+        }
         if self.exports.iter().filter(|export| !export.overdue).count() >= cx.config.snapshots_max {
             return cx.answer(Answer::Export(reply, Err(ControlError::TooManySnapshots)));
         }
@@ -117,7 +114,7 @@ impl Snapshots {
             number: u64::from(cx.config.core.0) << CORE_SHIFT | self.export_number,
             row,
             group,
-            target: if raft.role() == Role::Leader { Target::Unknown } else { Target::Index(raft.applied()) },
+            target: Target::Unknown,
             source: None,
             restarted: number == Exported::RESTART,
             asked_at: None,
@@ -140,6 +137,9 @@ impl Snapshots {
                 continue;
             };
             match self.next_chunk(view, &mut export).transpose() {
+                None if export.progress_at.after(timeout) <= now && !matches!(export.target, Target::Index(_)) => {
+                    view.cx.answer(Answer::Export(reply, Err(ControlError::NoMajority)));
+                }
                 None if export.progress_at.after(timeout) <= now => {
                     tracing::warn!(group = %export.group, "an export made no progress within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, export.row);

@@ -5,7 +5,7 @@ use crate::machine::state::State;
 use crate::machine::store::HEADER_BYTES;
 use crate::world::World;
 use asyncband::oneshot;
-use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
+use raftyard_raft::{GroupId, LogIndex, LogPosition};
 use raftyard_runtime::request::{ControlError, Exported, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
@@ -17,8 +17,8 @@ pub(super) struct Exporter(Option<Export>);
 struct Export {
     group: GroupId,
     node: usize,
-    /// If the replica led when the export was requested: its term, and the highest index that was acknowledged by then.
-    led: Option<(Term, LogIndex)>,
+    /// The highest index that was acknowledged when the export was requested.
+    acknowledged: LogIndex,
     /// The position that the first chunk reported.
     position: Option<LogPosition>,
     bytes: Vec<u8>,
@@ -31,10 +31,9 @@ impl Caller for Exporter {
             && let Some((group, node)) = any_replica(world, rng)
         {
             world.log(|_| format!("node {}: group {group} is exported", node + 1));
-            let acknowledged = |term| (term, world.shape.ledger.lock().acknowledged_before(group, world.now, term));
-            let led = term_as_leader(world, node, group).map(acknowledged);
+            let acknowledged = world.shape.ledger.lock().acknowledged_before(group, world.now);
             let receiver = request(world, node, group, 0);
-            self.0 = Some(Export { group, node, led, position: None, bytes: Vec::new(), receiver });
+            self.0 = Some(Export { group, node, acknowledged, position: None, bytes: Vec::new(), receiver });
         }
         rng.micros(50_000, 800_000)
     }
@@ -68,13 +67,8 @@ impl Caller for Exporter {
             export.receiver = request(world, node, group, number);
             return Ok(());
         }
-        if let Some((_, acknowledged)) =
-            export.led.filter(|(term, _)| term_as_leader(world, node, group) == Some(*term))
-        {
-            if position.index < acknowledged {
-                return Err(context(format!("the replica leads, and {acknowledged} was acknowledged before the call")));
-            }
-            world.coverage.record("leader exported");
+        if position.index < export.acknowledged {
+            return Err(context(format!("{} was acknowledged before the call", export.acknowledged)));
         }
         let header_bytes = if world.shape.machines.share_store { HEADER_BYTES } else { 0 };
         let state = export.bytes.get(header_bytes..).and_then(State::decode);
@@ -88,11 +82,6 @@ impl Caller for Exporter {
     fn waiting(&self) -> Option<String> {
         self.0.as_ref().map(|export| format!("an export of group {} at node {}", export.group, export.node + 1))
     }
-}
-
-fn term_as_leader(world: &World, node: usize, group: GroupId) -> Option<Term> {
-    let raft = world.nodes[node].core.as_ref()?.replica(group)?;
-    (raft.role() == Role::Leader).then(|| raft.term())
 }
 
 fn request(

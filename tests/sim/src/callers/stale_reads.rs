@@ -5,7 +5,7 @@ use crate::machine::{fingerprint, has_timed_out, index_seen, query};
 use crate::shape::DRIFT_MAX_PPM;
 use crate::world::World;
 use asyncband::oneshot;
-use raftyard_raft::{GroupId, Instant, Term};
+use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::request::{ReadAnswer, ReadError, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
@@ -67,7 +67,7 @@ impl Read {
         ledger.check_state(group, index_seen(response), fingerprint(&response.response))?;
         // The bound is a time on the node's clock, which may run slow.
         let bound = staleness_max.as_nanos() as u64 * 1_000_000 / u64::from(1_000_000 - DRIFT_MAX_PPM);
-        let required = ledger.acknowledged_before(group, Instant(asked_at.0.saturating_sub(bound)), Term::MAX);
+        let required = ledger.acknowledged_before(group, Instant(asked_at.0.saturating_sub(bound)));
         if response.index < required {
             return Err(format!(
                 "node {} group {group}: a read that may be {staleness_max:?} old returned index {}, but {required} was \
@@ -76,7 +76,7 @@ impl Read {
                 response.index
             ));
         }
-        let is_old = response.index < ledger.acknowledged_before(group, asked_at, Term::MAX);
+        let is_old = response.index < ledger.acknowledged_before(group, asked_at);
         world.coverage.record(if is_old { "stale read of an old state" } else { "stale read" });
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! Every other state machine, every read and every export is compared with it. Replicas that diverge are therefore detected
 //! at the first entry at which they differ.
 
-use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Term};
+use raftyard_raft::{Configuration, GroupId, Instant, LogIndex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -30,7 +30,7 @@ struct History {
     /// The applied configuration entries, and whether each is joint.
     configurations: BTreeMap<LogIndex, bool>,
     /// When each write was acknowledged to its client, in order of time.
-    acknowledged: Vec<(Instant, Term, LogIndex)>,
+    acknowledged: Vec<(Instant, LogIndex)>,
 }
 
 impl Ledger {
@@ -77,8 +77,8 @@ impl Histories {
     }
 
     /// Records that a client has learned that its write is applied.
-    pub(crate) fn record_acknowledgement(&mut self, group: GroupId, now: Instant, term: Term, index: LogIndex) {
-        self.groups.entry(group).or_default().acknowledged.push((now, term, index));
+    pub(crate) fn record_acknowledgement(&mut self, group: GroupId, now: Instant, index: LogIndex) {
+        self.groups.entry(group).or_default().acknowledged.push((now, index));
     }
 
     /// Checks that `state` is the state of the group at `index`.
@@ -91,10 +91,10 @@ impl Histories {
         Err(format!("group {group}: replicas differ at index {index}: {state:x?} instead of {expected:x?}"))
     }
 
-    /// The highest index that a leader of `term_max` or an earlier term acknowledged before `time`.
-    pub(crate) fn acknowledged_before(&self, group: GroupId, time: Instant, term_max: Term) -> LogIndex {
+    /// The highest index that was acknowledged before `time`.
+    pub(crate) fn acknowledged_before(&self, group: GroupId, time: Instant) -> LogIndex {
         let all = self.groups.get(&group).map(|history| &history.acknowledged[..]).unwrap_or_default();
-        let earlier = all.iter().filter(|(at, term, _)| *at < time && *term <= term_max);
-        earlier.map(|(.., index)| *index).max().unwrap_or_default()
+        let earlier = all.iter().filter(|(at, _)| *at < time);
+        earlier.map(|(_, index)| *index).max().unwrap_or_default()
     }
 }

@@ -263,7 +263,7 @@ impl World {
                         return Err(format!("operation {operation} got the response of another operation"));
                     }
                     self.checks.acknowledged(group, *operation, applied.index)?;
-                    self.shape.ledger.lock().record_acknowledgement(group, self.now, applied.term, applied.index);
+                    self.shape.ledger.lock().record_acknowledgement(group, self.now, applied.index);
                     self.clients.history.written(now, id);
                 }
                 Ok(Err(ProposeError::NotProposed(reason))) => {
