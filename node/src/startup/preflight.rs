@@ -4,16 +4,17 @@
 use crate::files::create_dir_durably;
 use crate::settings::config::Durability;
 use crate::startup::error::OpenError;
-use crate::startup::wal_dirs;
+use crate::startup::{wal_dirs, wal_stamps};
 use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use raftyard_storage::io::FileName;
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 const LOG_TARGET: &str = "raftyard::preflight";
@@ -113,6 +114,9 @@ const DESCRIPTORS_PER_PEER: u64 = 2;
 /// process may try to close each of them.
 const DESCRIPTORS_AMPLE: u64 = 1 << 20;
 
+/// The permission bits of the group and of all other users.
+const OTHERS: u32 = 0o077;
+
 const LOCK_FILE: &str = "lock";
 /// If this environment variable is 1, the operator vouches for a filesystem that may ignore fsync.
 const TRUST_VARIABLE: &str = "RAFTYARD_TRUST_FSYNC";
@@ -126,7 +130,7 @@ pub struct DataDirLock {
 impl DataDirLock {
     /// Also locks a directory outside the data directory. Returns false if another node has locked it.
     pub(crate) fn extend_to(&mut self, directory: &Path) -> io::Result<bool> {
-        let file = OwnedFd::from(std::fs::File::open(directory)?);
+        let file = OwnedFd::from(fs::File::open(directory)?);
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => self.files.push(file),
             Err(rustix::io::Errno::WOULDBLOCK) => return Ok(false),
@@ -216,7 +220,7 @@ pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
 }
 
 /// Creates the data directory if it is missing, checks that it is suitable for a log, and locks it for this process.
-/// Returns the lock, and the paths of the data directory and its logs.
+/// Makes the existing logs private. Returns the lock, and the paths of the data directory and its logs.
 pub(crate) fn prepare_data_dir(path: &Path, durability: Durability) -> Result<(DataDirLock, Vec<PathBuf>), OpenError> {
     let failed = |error| PreflightError::DataDir { path: path.to_owned(), error };
     let lock = match durability {
@@ -241,7 +245,54 @@ pub(crate) fn prepare_data_dir(path: &Path, durability: Durability) -> Result<(D
                 .map_err(|error| PreflightError::DataDir { path: log.clone(), error })?;
         }
     }
+
+    // The data must stay accessible on a filesystem that does not let this process change permissions.
+    for log in &directories[1..] {
+        if let Err(error) = make_log_private(log) {
+            let log = log.display();
+            tracing::warn!(target: LOG_TARGET, "other users may be able to read {log}: {error}; run chmod 700 on it");
+        }
+    }
     Ok((lock, directories))
+}
+
+/// Takes the permissions for an existing log away from other users. The directory may be a mount point that also holds
+/// other things, in which case only the log's files change.
+fn make_log_private(log: &Path) -> io::Result<()> {
+    if log.metadata()?.mode() & OTHERS == 0 {
+        return Ok(());
+    }
+
+    let mut is_shared = false;
+    for entry in log.read_dir()? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let is_own = name == wal_stamps::FILE || is_log_file(&name.to_string_lossy());
+        is_shared |= !is_own && name != "lost+found";
+
+        if is_own {
+            revoke_others(&entry.path())?;
+        }
+    }
+
+    if is_shared {
+        return Ok(());
+    }
+    match revoke_others(log) {
+        // The directory belongs to another user, and the files are already private.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+        result => result,
+    }
+}
+
+fn is_log_file(name: &str) -> bool {
+    name.starts_with("newest-")
+        || (name.starts_with("segment-") || name.starts_with("spare-")) && name.ends_with(".wal")
+}
+
+fn revoke_others(path: &Path) -> io::Result<()> {
+    let mode = path.metadata()?.mode();
+    if mode & OTHERS == 0 { Ok(()) } else { fs::set_permissions(path, Permissions::from_mode(mode & !OTHERS)) }
 }
 
 /// Checks that a directory can hold a log with some driver. A node that promises no durability may keep it in memory.

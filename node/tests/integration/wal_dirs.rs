@@ -8,7 +8,8 @@ use raftyard::{GroupId, Node, ReadMode};
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use raftyard_testkit::{TIMEOUT, eventually};
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -211,4 +212,26 @@ fn directory_of_a_running_node_is_rejected_even_if_it_has_no_log_yet() {
     assert!(error.to_string().contains("in use by another node"), "{error}");
     first.shutdown().expect("the shutdown is clean");
     host.open("data", 1, &["a", "b"]).expect("the rejected node has left no log behind");
+}
+
+#[test]
+fn public_logs_become_private_and_shared_directories_keep_their_mode() {
+    let mode = |path: &Path| path.metadata().expect("the path exists").permissions().mode() & 0o777;
+
+    for drives in [&[][..], &["a", "b"]] {
+        let host = Host::new();
+        host.fill(2, drives);
+        fs::write(host.path("data/wal-1/notes.txt"), "").expect("written");
+        let chmod = output_of(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(host.path("")));
+        assert!(chmod.expect("chmod runs").status.success());
+
+        host.assert_intact(2, drives);
+        assert_eq!(mode(&host.path("data/wal-0")), 0o700);
+        let shared = ["a", "data", "data/wal-1", "data/wal-1/notes.txt"].map(|name| mode(&host.path(name)));
+        assert_eq!(shared, [0o755, 0o755, 0o755, 0o644]);
+
+        let files = fs::read_dir(host.path("data/wal-1")).expect("it exists").map(|file| file.expect("listed").path());
+        let segments: Vec<_> = files.filter(|file| file.extension().is_some_and(|ending| ending == "wal")).collect();
+        assert!(!segments.is_empty() && segments.iter().all(|segment| mode(segment) == 0o600), "{segments:?}");
+    }
 }

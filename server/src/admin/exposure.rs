@@ -1,4 +1,4 @@
-//! Finds the ports and files that the node's security settings do not cover, for the warnings at startup.
+//! Finds the ports that the node's security settings do not cover, for the warnings at startup.
 //!
 //! A port is reported if other hosts can reach it. It is also reported on loopback if the node has any security setting,
 //! because the operator then expects the node to be protected.
@@ -7,8 +7,6 @@ use crate::nodes::Nodes;
 use crate::options::Options;
 use raftyard_node::settings::TlsMode;
 use std::net::SocketAddr;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 /// Returns the warnings. `admin` is the address of the admin port, if it is open.
 pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAddr>) -> Vec<String> {
@@ -57,22 +55,7 @@ pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAdd
              no keys or values; to close the port, set `admin` to off"
         ));
     }
-    let data_dir = &options.node.data_dir;
-    if has_public_log(data_dir) {
-        warnings.push(format!(
-            "every user of this host can read the write-ahead logs in {data_dir:?}; run: chmod 700 {data_dir:?}"
-        ));
-    }
     warnings
-}
-
-/// Whether other users can read a log file. Earlier releases created such files, and a node keeps reusing them.
-fn has_public_log(data_dir: &Path) -> bool {
-    let others_may = |path: &Path, bit: u32| path.metadata().is_ok_and(|metadata| metadata.mode() & bit != 0);
-    let entries = |path: &Path| path.read_dir().into_iter().flatten().flatten();
-    let mut logs = entries(data_dir).filter(|entry| entry.file_name().to_string_lossy().starts_with("wal-"));
-    let is_public = |log: &Path| others_may(log, 0o001) && entries(log).any(|file| others_may(&file.path(), 0o004));
-    others_may(data_dir, 0o001) && logs.any(|log| is_public(&log.path()))
 }
 
 /// Formats the consecutive ports of all cores, such as `10.0.0.1:7000-7003`.

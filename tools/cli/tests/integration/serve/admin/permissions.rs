@@ -33,9 +33,8 @@ fn only_the_owner_can_read_the_data_directory_unless_it_is_shared() {
         wait_until("the node accepts writes", || node.request("SET a 1\r\n") == "+OK\r\n");
         node.signal(Signal::TERM);
         assert_eq!(node.exit_code(), Some(0));
-        node.log().contains("chmod 700")
     };
-    assert!(!serve_once(&mut node, "umask 0; mkdir -p data/beacon"));
+    serve_once(&mut node, "umask 0; mkdir -p data/beacon");
     let data = node.dir().join("data");
     let created = files(&data);
     assert!(["beacon", "wal-0"].iter().all(|name| created.iter().any(|file| file.starts_with(data.join(name)))));
@@ -43,8 +42,11 @@ fn only_the_owner_can_read_the_data_directory_unless_it_is_shared() {
         assert!(is_private(path), "{path:?}");
     }
 
-    assert!(!serve_once(&mut node, "chmod -R a+rX data") && is_private(&data));
-    assert!(serve_once(&mut node, "mkdir data/other-program; chmod -R a+rX data") && !is_private(&data));
+    serve_once(&mut node, "chmod -R a+rX data");
+    assert!(is_private(&data));
+
+    serve_once(&mut node, "mkdir data/other-program; chmod -R a+rX data");
+    assert!(!is_private(&data) && is_private(&data.join("wal-0")));
 }
 
 #[test]
