@@ -105,7 +105,8 @@ TEST_F(RangeRequests, ScansAndDeletionsCrossPartitions) {
     Scan expired = cluster.scan({}, Direction::forward, no_limit, RequestLimits(0s));
     EXPECT_EQ(error_of([&] { expired.next(); }).code, RAFTYARD_TIMED_OUT);
 
-    cluster.delete_range({"b", "y"});
+    Range stored{"b", prefix_end("x")};
+    cluster.delete_range(stored);
     EXPECT_EQ(letters_of(cluster.scan({})), "ay");
 
     store->can_scan = false;
@@ -115,6 +116,36 @@ TEST_F(RangeRequests, ScansAndDeletionsCrossPartitions) {
 TEST_F(RangeRequests, TheEndOfAPrefixSkipsItsHighestBytes) {
     EXPECT_EQ(prefix_end("a\x7f\xff"), "a\x80");
     EXPECT_EQ(prefix_end("\xff"), std::nullopt);
+}
+
+TEST_F(RangeRequests, ARangeKeepsItsTemporaryBounds) {
+    // A string stores short keys inside itself, and long keys on the heap.
+    for (const std::string &prefix : {std::string("b"), std::string(40, 'b')}) {
+        std::vector<Range> ranges;
+        {
+            Range range{std::string(prefix), prefix_end(prefix)};
+            ranges.push_back(range);
+            ranges.emplace_back() = range;
+            ranges.push_back(std::move(range));
+        }
+        ranges[0] = Range{ranges[0].start, ranges[0].end};
+
+        Range reuses_memory{std::string(prefix.size(), 'x'), std::string(prefix.size(), 'y')};
+        for (const auto &[start, end] : ranges) {
+            EXPECT_EQ(start, prefix);
+            EXPECT_EQ(end, prefix_end(prefix));
+        }
+    }
+}
+
+TEST_F(RangeRequests, ARangeBorrowsNamedBounds) {
+    std::string start = "a";
+    std::optional<std::string> end = "b";
+    Range range{start, end};
+    Range copy = range;
+
+    EXPECT_EQ(copy.start.data(), start.data());
+    EXPECT_EQ(copy.end->data(), end->data());
 }
 
 } // namespace

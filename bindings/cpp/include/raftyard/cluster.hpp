@@ -34,7 +34,8 @@ public:
     // Requests over a range, which are NOT ATOMIC across partitions. `scan` iterates over the results of `scan_page`.
     // Its `reply` must block, and applies to each page. A canceller in that reply must outlive the scan.
     template <class Reply = Wait>
-    Scan scan(Range range, Direction direction = Direction::forward, size_t limit = no_limit, Reply reply = {}) const {
+    Scan scan(const Range &range, Direction direction = Direction::forward, size_t limit = no_limit,
+              Reply reply = {}) const {
         bool is_backward = direction == Direction::backward;
         auto read_page = [node = handle(), is_backward, reply](Range rest, size_t pairs_max) {
             return reply.send(raftyard_cluster_scan_page, node, detail::lend(rest), is_backward, pairs_max);
@@ -42,12 +43,12 @@ public:
         return {range, direction, limit, read_page};
     }
     template <class Reply = Wait>
-    auto scan_page(Range range, Direction direction = Direction::forward, size_t limit = no_limit,
+    auto scan_page(const Range &range, Direction direction = Direction::forward, size_t limit = no_limit,
                    Reply reply = {}) const {
         bool is_backward = direction == Direction::backward;
         return reply.send(raftyard_cluster_scan_page, handle(), detail::lend(range), is_backward, limit);
     }
-    template <class Reply = Wait> auto delete_range(Range range, Reply reply = {}) const {
+    template <class Reply = Wait> auto delete_range(const Range &range, Reply reply = {}) const {
         return reply.send(raftyard_cluster_delete_range, handle(), detail::lend(range));
     }
 

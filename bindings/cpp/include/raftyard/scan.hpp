@@ -9,7 +9,7 @@ namespace raftyard {
 // The limit of a scan that returns all pairs in its range.
 inline constexpr size_t no_limit = SIZE_MAX;
 
-// Returns the end of the range of all keys that start with `prefix`. A `Range` only borrows the result.
+// Returns the end of the range of all keys that start with `prefix`.
 inline std::optional<std::string> prefix_end(std::string_view prefix) {
     size_t last = prefix.find_last_not_of('\xff');
     if (last == prefix.npos) return std::nullopt;
@@ -83,14 +83,14 @@ private:
     friend class Cluster;
     using ReadPage = std::function<Result(Range, size_t)>;
 
-    Scan(Range range, Direction direction, size_t limit, ReadPage read_page)
+    Scan(const Range &range, Direction direction, size_t limit, ReadPage read_page)
         : read_page_(std::move(read_page)), direction_(direction), limit_(limit) {
         set_rest(range);
     }
 
     const raftyard_page &page() const { return *(*page_)->page; }
 
-    void set_rest(Range range) {
+    void set_rest(const Range &range) {
         start_ = range.start;
         end_ = range.end;
     }
@@ -106,7 +106,7 @@ private:
 
 namespace detail {
 
-inline raftyard_range lend(Range range) {
+inline raftyard_range lend(const Range &range) {
     return {bytes(range.start), bytes(range.end.value_or("")), range.end.has_value()};
 }
 

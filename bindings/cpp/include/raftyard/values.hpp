@@ -4,6 +4,7 @@
 #include <raftyard.h>
 
 #include <chrono>
+#include <cstdint>
 #include <cstdio>
 #include <iterator>
 #include <memory>
@@ -11,6 +12,8 @@
 #include <stdexcept>
 #include <string>
 #include <string_view>
+#include <tuple>
+#include <type_traits>
 #include <utility>
 
 namespace raftyard {
@@ -57,12 +60,78 @@ struct StoreError : Error {
 inline std::string_view view(raftyard_bytes data) { return {reinterpret_cast<const char *>(data.data), data.size}; }
 inline raftyard_bytes bytes(std::string_view data) { return raftyard_bytes_of(data.data(), data.size()); }
 
-// The keys from `start` up to, but excluding, `end`. The last range has no end. Both keys are borrowed.
+// The keys from `start` up to, but excluding, `end`. The last range has no end. A range takes over the temporary
+// strings from which it is constructed, such as the result of `prefix_end`, and borrows all other keys.
 struct Range {
+    Range() = default;
+
+    template <class Start = std::string_view, class End = std::optional<std::string_view>,
+              std::enable_if_t<std::is_convertible_v<const Start &, std::string_view>, int> = 0,
+              std::enable_if_t<std::is_convertible_v<const End &, std::optional<std::string_view>>, int> = 0>
+    Range(Start &&from, End &&to) : start(from), end(to) {
+        keep_if_temporary<Start>(from);
+        keep_if_temporary<End>(to);
+    }
+
+    Range(const Range &other) : start(other.start), end(other.end) {
+        for (const std::string &key : other.kept_) keep(key);
+    }
+
+    Range(Range &&other) noexcept : start(other.start), end(other.end) {
+        for (std::string &key : other.kept_) keep(key);
+    }
+
+    Range &operator=(Range other) noexcept {
+        // The new bounds may borrow from this range.
+        for (std::string &key : kept_) other.keep(key);
+
+        start = other.start;
+        end = other.end;
+        for (std::string &key : other.kept_) keep(key);
+        return *this;
+    }
+
+    bool contains(std::string_view key) const { return key >= start && (!end || key < *end); }
+
+    // The bounds, for `auto [start, end] = range`.
+    template <size_t index> auto &get() & { return std::get<index>(std::tie(start, end)); }
+    template <size_t index> auto &get() const & { return std::get<index>(std::tie(start, end)); }
+    template <size_t index> auto get() && { return get<index>(); }
+
     std::string_view start;
     std::optional<std::string_view> end;
 
-    bool contains(std::string_view key) const { return key >= start && (!end || key < *end); }
+private:
+    // `Argument` is a reference type unless the caller has passed a temporary.
+    template <class Argument> void keep_if_temporary([[maybe_unused]] std::remove_reference_t<Argument> &argument) {
+        using Plain = std::remove_const_t<Argument>;
+        if constexpr (std::is_same_v<Plain, std::string>) {
+            keep(argument);
+        } else if constexpr (std::is_same_v<Plain, std::optional<std::string>>) {
+            if (argument) keep(*argument);
+        }
+    }
+
+    // Takes over `source` if a bound points into it, or copies it if it is constant. The bounds must then follow,
+    // because even a move changes the address of a short string's bytes.
+    template <class String> void keep(String &source) {
+        if (source.empty()) return;
+
+        auto from = offset_in(source, start);
+        auto to = end ? offset_in(source, *end) : std::nullopt;
+        if (!from && !to) return;
+
+        const std::string &kept = kept_[from ? 0 : 1] = std::move(source);
+        if (from) start = {kept.data() + *from, start.size()};
+        if (to) end.emplace(kept.data() + *to, end->size());
+    }
+
+    static std::optional<size_t> offset_in(const std::string &source, std::string_view key) {
+        size_t offset = reinterpret_cast<uintptr_t>(key.data()) - reinterpret_cast<uintptr_t>(source.data());
+        return offset < source.size() ? std::optional(offset) : std::nullopt;
+    }
+
+    std::string kept_[2];
 };
 
 inline Range view(const raftyard_range &range) {
@@ -190,3 +259,11 @@ template <class T> void destroy(void *state) noexcept { delete static_cast<T *>(
 
 } // namespace detail
 } // namespace raftyard
+
+template <> struct std::tuple_size<raftyard::Range> : std::integral_constant<size_t, 2> {};
+template <> struct std::tuple_element<0, raftyard::Range> {
+    using type = std::string_view;
+};
+template <> struct std::tuple_element<1, raftyard::Range> {
+    using type = std::optional<std::string_view>;
+};

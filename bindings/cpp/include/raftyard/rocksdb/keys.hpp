@@ -16,7 +16,8 @@ inline std::string_view user_key(rocksdb::Slice stored) { return stored.ToString
 
 // A range of stored keys.
 struct Bounds {
-    explicit Bounds(Range range) : start(stored_key(range.start)), end(range.end ? stored_key(*range.end) : DATA_END) {}
+    explicit Bounds(const Range &range)
+        : start(stored_key(range.start)), end(range.end ? stored_key(*range.end) : DATA_END) {}
     Bounds(std::string first, std::string limit) : start(std::move(first)), end(std::move(limit)) {}
 
     bool is_empty() const { return start >= end; }

@@ -43,7 +43,7 @@ public:
     // Visits the pairs in `range`, until `visit` returns false. The key and the value are valid during that call. In a
     // command, `visit` may write, and the scan sees the writes to the keys that it has not reached yet. The scan fails
     // if it starts outside the partition, or reaches the partition's boundary before the end of `range`.
-    void scan(Range range, Direction direction, const PairVisitor &visit) const {
+    void scan(const Range &range, Direction direction, const PairVisitor &visit) const {
         bool is_forward = direction == Direction::forward;
         if (is_forward ? reaches_below(range) : reaches_above(range)) reject_access();
 
@@ -117,13 +117,15 @@ private:
     }
 
     // The ranges of an unchecked command are cut to the partition, as on the replicas that have already applied it.
-    bool is_checked(Range range) const { return is_checked_ && (!range.end || range.start < *range.end); }
-    bool reaches_below(Range range) const { return is_checked(range) && range.start < range_.start; }
-    bool reaches_above(Range range) const {
+    bool is_checked(const Range &range) const { return is_checked_ && (!range.end || range.start < *range.end); }
+    bool reaches_below(const Range &range) const { return is_checked(range) && range.start < range_.start; }
+    bool reaches_above(const Range &range) const {
         return is_checked(range) && range_.end && (!range.end || *range.end > *range_.end);
     }
 
-    detail::Bounds confined(Range range) const { return detail::Bounds(range).intersection(detail::Bounds(range_)); }
+    detail::Bounds confined(const Range &range) const {
+        return detail::Bounds(range).intersection(detail::Bounds(range_));
+    }
 
     rocksdb::ReadOptions options() const {
         rocksdb::ReadOptions read_options;
@@ -160,7 +162,7 @@ public:
     }
 
     // Deletes the pairs in `range`. The time and the memory that it needs are bounded for any range.
-    void erase_range(Range range) {
+    void erase_range(const Range &range) {
         if (reaches_below(range) || reaches_above(range)) reject_access();
 
         detail::Bounds bounds = confined(range);
