@@ -6,6 +6,7 @@
 use crate::group::Command;
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// A random prefix that distinguishes the commands of a session from all other commands.
@@ -29,9 +30,8 @@ const EXPIRED: u8 = 1;
 /// [`NotProposed`](crate::request::ProposeError::NotProposed) means only that the latest attempt was not proposed. If an
 /// earlier attempt returned [`Unknown`](crate::request::ProposeError::Unknown), the command may have been applied.
 ///
-/// Open a new session after the group is recreated from a file (`Node::import_group`) or its membership is forced
-/// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost the log entry that
-/// opened the old session. The group could then give the same session id to another client.
+/// A session expires if the group loses the entry that opened it, because the group is recreated from a file
+/// (`Node::import_group`) or its membership is forced (`GroupHandle::force_membership`).
 ///
 /// # Examples
 ///
@@ -66,9 +66,9 @@ pub struct Session {
 /// The reason why a session's command has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
-    /// The state machine has either evicted this session to make space for newer sessions, or already applied a later
-    /// command from this session. This attempt did not apply the command, but an earlier attempt may have. Open a new
-    /// session.
+    /// The state machine has either evicted this session to make space for newer sessions, lost it in a restore, or
+    /// already applied a later command from this session. This attempt did not apply the command, but an earlier attempt
+    /// may have. Open a new session.
     #[error("the session has expired, so the state machine no longer has its last response; open a new session")]
     Expired,
     /// The response did not come from [`Sessions::apply`]. Either the state machine has no session table, or it did not
@@ -92,9 +92,18 @@ impl Session {
     /// # Errors
     /// Returns an error if `response` is not the response to a successful `open` command.
     pub fn opened(response: &Bytes) -> Result<Session, SessionError> {
+        // An id is a log index, so a group that has lost entries can issue it to a second client. The table accepts any rising
+        // numbers. With a random start, the two clients share no number, so neither client's command counts as a retry of the
+        // other's. The client with the lower numbers finds its session expired. The top bit leaves space to count.
+        Session::opened_after(response, RandomState::new().hash_one(response) >> 1)
+    }
+
+    /// Like [`opened`](Session::opened), but the commands are numbered from `number + 1`, for reproducible simulations.
+    #[doc(hidden)]
+    pub fn opened_after(response: &Bytes, number: u64) -> Result<Session, SessionError> {
         let response = Session::response(response)?;
         let id = response[..].try_into().map_err(|_| SessionError::NoSession)?;
-        Ok(Session { id: u64::from_le_bytes(id), number: 0 })
+        Ok(Session { id: u64::from_le_bytes(id), number })
     }
 
     /// Creates the session's next command by adding a 32-byte session header to `data`.
@@ -613,7 +622,7 @@ mod tests {
     #[test]
     fn the_encoding_is_stable() {
         let mut log = Log::new(2);
-        let command = log.open().command("x");
+        let command = Session::opened_after(&log.apply(&Session::open()), 0).expect("it is opened").command("x");
         assert_eq!(log.apply(&command)[..], *b"\0x1");
         let numbers = [1u64, 19, 2, 1].map(u64::to_le_bytes).concat();
         assert_eq!(log.sessions.encode(), [&numbers[..], b"\0x1"].concat());

@@ -29,8 +29,7 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// [`Sessions`](crate::sessions::Sessions).
 ///
 /// A client has one command in flight at a time. For concurrent commands, keep a pool of clients. Reuse the clients,
-/// because each new client costs one log entry and one row in the session table. Create new clients after you recreate
-/// the group from a file or call `force_membership` on it.
+/// because each new client costs one log entry and one row in the session table.
 ///
 /// A client from [`forwarding`](SessionClient::forwarding) sends its commands to the leader's node. A client from
 /// [`new`](SessionClient::new) uses only its own handles, and returns an error that names the leader if it has no handle

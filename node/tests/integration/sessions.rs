@@ -7,7 +7,10 @@ use raftyard::errors::{Cause, NotProposed, SessionProposeError};
 use raftyard::machine::{Base, Command, SnapshotSink};
 use raftyard::sessions::{Session, SessionClient, Sessions};
 use raftyard::testing::TestCluster;
-use raftyard::{Bytes, Commands, GroupId, Node, NodeId, ReadMode, Responses, StateMachine};
+use raftyard::{
+    Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId, Responses,
+    StateMachine,
+};
 use raftyard_testkit::eventually;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -224,6 +227,33 @@ fn sessions_work_in_a_group_that_starts_from_exported_state() {
     cluster.lose_power(node);
     let node = open();
     assert_eq!(increment(&mut SessionClient::new([node.group(GROUP)])), "3");
+}
+
+#[test]
+fn clients_from_before_and_after_a_restore_never_get_the_responses_of_each_other() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("state");
+    export_state(&mut Text::default(), &file).expect("the file is written");
+
+    let cluster = TestCluster::new(1);
+    let node = cluster.open(NodeId(1), |_| Counter::new(Arc::default()));
+    let restore = |replica| {
+        let members = vec![Member { replica: ReplicaId(replica), node: NodeId(1) }];
+        let configuration = Configuration::new(members).expect("one voter");
+        let config = GroupConfig { configuration, ..cluster.group_of_all(GROUP) };
+        node.import_group(config, &file).wait().expect("the group is imported");
+    };
+
+    restore(1);
+    let mut old = SessionClient::new([node.group(GROUP)]);
+    assert_eq!(increment(&mut old), "1");
+
+    // The new session is opened at the same index as the old session.
+    node.remove_group_anyway(GROUP).wait().expect("the group exists");
+    restore(2);
+    let mut new = SessionClient::new([node.group(GROUP)]);
+    let counts = [increment(&mut new), increment(&mut new), increment(&mut old), increment(&mut new)];
+    assert_eq!(counts, ["1", "2", "3", "4"]);
 }
 
 #[test]

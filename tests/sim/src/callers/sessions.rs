@@ -79,7 +79,8 @@ impl Caller for SessionClient {
         if purpose == Purpose::Command {
             return self.check_response(world, &applied);
         }
-        let opened = Session::opened(&applied.response).map_err(|error| format!("no session was opened: {error}"))?;
+        let opened = Session::opened_after(&applied.response, self.operations << 32);
+        let opened = opened.map_err(|error| format!("no session was opened: {error}"))?;
         self.unknown_opens -= 1;
         self.later_opens += 1;
         if purpose == Purpose::Open {
