@@ -1,12 +1,18 @@
 //! After data loss on a node's disk, its peers re-replicate its replicas without operator action.
 
+use crate::support::counter::members;
+use crate::support::durable_sum::DurableSum;
 use crate::support::single_group::{GROUP, counters, create_group, read};
 use raftyard::errors::CreateGroupError;
+use raftyard::machine::ApplyThreads;
 use raftyard::status::RoleName;
-use raftyard::{ReadMode, ReplicaId};
-use raftyard_testkit::eventually;
+use raftyard::{GroupConfig, ReadMode, ReplicaId};
+use raftyard_testkit::cluster::Cluster;
+use raftyard_testkit::{eventually, wait_until};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 const BLOCK_BYTES: usize = 4096;
 
@@ -57,4 +63,56 @@ fn node_that_lost_its_log_is_repaired_automatically() {
     let other = 6 - leader - lost;
     cluster.stop(other);
     cluster.leader(GROUP);
+}
+
+/// A node that has lost data once creates its replicas automatically, and normally continues with its engines' data.
+#[test]
+fn data_that_a_removal_has_left_behind_never_joins_a_new_group_with_the_same_id() {
+    // These engines do not implement `destroy`.
+    let disks: Arc<[(DurableSum, AtomicUsize); 3]> = Arc::default();
+    let shared = Arc::clone(&disks);
+    let engines = move |node: u64| {
+        let disks = Arc::clone(&shared);
+        ApplyThreads::new(1, move |_| {
+            let (disk, openings) = &disks[node as usize - 1];
+            openings.fetch_add(1, Ordering::Relaxed);
+            Ok(disk.clone())
+        })
+    };
+    let mut cluster = Cluster::new(3, engines).with_stable_leaders().started();
+    let write = |cluster: &Cluster, command: &'static str| {
+        let leader = cluster.group(cluster.leader(GROUP), GROUP);
+        (0..20).for_each(|_| drop(leader.propose(command).wait().expect("applied")));
+    };
+
+    create_group(&cluster, 3);
+    write(&cluster, "x");
+    let lost = if cluster.leader(GROUP) == 3 { 2 } else { 3 };
+    cluster.stop(lost);
+    corrupt_all_but_the_last_batch(&cluster.config(lost).data_dir);
+    cluster.start(lost);
+
+    let replica = cluster.group(lost, GROUP);
+    let sum = || replica.read(ReadMode::Follower, "").wait().ok().map(|answer| answer.response);
+    eventually("the repair", sum);
+
+    cluster.nodes().for_each(|node| node.remove_group_anyway(GROUP).wait().expect("the group exists"));
+    let (leftover, openings) = &disks[lost as usize - 1];
+    openings.store(0, Ordering::Relaxed);
+    for node in [1, 5 - lost] {
+        disks[node as usize - 1].0.set(Default::default());
+        let config = GroupConfig { group: GROUP, ..members([11, 12, 13]) };
+        cluster.node(node).create_group(config).wait().expect("the group is new");
+    }
+    write(&cluster, "yy");
+    write(&cluster, "yy");
+
+    wait_until("repeated attempts to create the replica", || {
+        assert_eq!(sum(), None, "the replica serves with the data of the old group");
+        openings.load(Ordering::Relaxed) >= 4
+    });
+
+    leftover.set(Default::default());
+    let expected = eventually("a read", || cluster.group(1, GROUP).read(ReadMode::Follower, "").wait().ok()).response;
+    assert_eq!(eventually("a new replica", sum), expected);
 }

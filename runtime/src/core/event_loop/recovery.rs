@@ -156,7 +156,8 @@ impl Core {
     fn reopen_machine(&mut self, row: Row, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
         if self.host.cx.has_engines() {
             let cell = self.host.replicas[row].engine().map(|engine| engine.cell.clone()).unwrap_or_default();
-            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Reopen(row), cell, recovered, snapshot);
+            let reason = OpenReason::Reopen(row);
+            return self.lifecycle.open_engine(&self.host.cx, reason, Machine::open, cell, recovered, snapshot);
         }
         self.host.replicas[row].discard_machine();
         let machine = Machine::open(&*self.host.cx.machines, recovered.group, EngineCell::default());

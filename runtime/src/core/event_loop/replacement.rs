@@ -58,6 +58,12 @@ impl Core {
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
             self.host.replicas[row].discard_machine();
         }
+
+        // Unlike an engine or a state machine, a store must implement `destroy`.
+        let may_have_leftovers =
+            self.host.log.wal.removed_replica(group).is_some() && self.host.cx.jobs.store().is_none();
+        let open = if row.is_none() && may_have_leftovers { Machine::open_after_removal } else { Machine::open };
+
         if self.host.cx.has_engines() {
             if self.lifecycle.is_opening(group) {
                 return;
@@ -69,9 +75,16 @@ impl Core {
                 self.stop_replica(row, ReplicaState::Reopening, Unknown::GroupFailed);
                 self.lifecycle.expect_restart(row);
             }
-            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Replace(row, replica), cell, created, None);
+            return self.lifecycle.open_engine(
+                &self.host.cx,
+                OpenReason::Replace(row, replica),
+                open,
+                cell,
+                created,
+                None,
+            );
         }
-        let machine = Machine::open(&*self.host.cx.machines, group, EngineCell::default());
+        let machine = open(&*self.host.cx.machines, group, EngineCell::default());
         let opened = machine
             .map_err(|failed| failed.reason)
             .and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));

@@ -336,7 +336,7 @@ impl Lifecycle {
         }
         if cx.has_engines() {
             let open_reason = OpenReason::Create(new_replica, requester);
-            return self.open_engine(cx, open_reason, EngineCell::default(), created, None);
+            return self.open_engine(cx, open_reason, Machine::open, EngineCell::default(), created, None);
         }
         let machine = Machine::open(&*cx.machines, group, EngineCell::default());
         let opened = machine.map_err(|failed| failed.reason);

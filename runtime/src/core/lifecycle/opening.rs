@@ -13,7 +13,7 @@ use crate::core::jobs::{Lane, OpeningId, Outcome};
 use crate::core::log::durable::Requester;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
-use crate::core::machine::{Contained, Machine, contain};
+use crate::core::machine::{Contained, Machine, Opener, contain};
 use crate::event::Event;
 use crate::request::{Answer, ControlError, CreateGroupError, Reply, Unavailable};
 use asyncband::oneshot;
@@ -66,6 +66,7 @@ impl Lifecycle {
         &mut self,
         cx: &Context,
         open_reason: OpenReason,
+        open: Opener,
         cell: EngineCell,
         group: RecoveredGroup,
         snapshot: Option<Vec<u8>>,
@@ -80,7 +81,7 @@ impl Lifecycle {
         let (machines, group) = (Arc::clone(&cx.machines), Box::new(group));
         cx.jobs.give(Lane::of(group.group), move || {
             progress.track(&*machines, || {
-                let machine = Machine::open(&*machines, group.group, cell).map_err(|failed| failed.reason);
+                let machine = open(&*machines, group.group, cell).map_err(|failed| failed.reason);
                 let opened = machine.and_then(|machine| {
                     open_machine_with(machine, &group, snapshot.as_deref()).map_err(|error| error.to_string())
                 });

@@ -147,6 +147,9 @@ pub(super) fn options_of(machines: &dyn StateMachineFactory, group: GroupId) -> 
     (options != GroupOptions::default()).then(|| Box::new(options))
 }
 
+/// [`Machine::open`] or [`Machine::open_after_removal`].
+pub(super) type Opener = fn(&dyn StateMachineFactory, GroupId, EngineCell) -> Result<Machine, MachineFailed>;
+
 impl Machine {
     /// Opens the state machine of a group. An engine is stored in `cell`. The previous engine in the cell is closed first,
     /// because both may use the same files.
@@ -167,6 +170,43 @@ impl Machine {
         *guard = Some(Contained::new(contain(|| threads.engines().open(group))?));
         drop(guard);
         Ok(Machine::Engine(cell, None))
+    }
+
+    /// Like [`open`](Machine::open), for a group whose replica this node has removed. Data that the removal has left behind may
+    /// belong to an earlier group with the same id, so it must be deleted before a new replica starts.
+    pub(super) fn open_after_removal(
+        machines: &dyn StateMachineFactory,
+        group: GroupId,
+        cell: EngineCell,
+    ) -> Result<Machine, MachineFailed> {
+        let mut machine = Machine::open(machines, group, cell.clone())?;
+        if !machine.has_durable_entries()? {
+            return Ok(machine);
+        }
+
+        machine.destroy()?;
+        let mut machine = Machine::open(machines, group, cell)?;
+        if machine.has_durable_entries()? {
+            let reason =
+                "its state machine still has the data of a removed replica; delete that data, and implement `destroy`";
+            return Err(MachineFailed::new(reason.to_owned(), None));
+        }
+        Ok(machine)
+    }
+
+    fn has_durable_entries(&mut self) -> Result<bool, MachineFailed> {
+        Ok(self.durable()?.is_some_and(|base| base.position.index > LogIndex(0)))
+    }
+
+    fn destroy(self) -> Result<(), MachineFailed> {
+        match self {
+            Machine::OnCore(machine) => contain(|| machine.into_inner().destroy()),
+            Machine::Engine(cell, _) => {
+                let engine = cell.open().take();
+                engine.map_or(Ok(()), |engine| contain(|| engine.into_inner().destroy()))
+            }
+            Machine::None => Ok(()),
+        }
     }
 
     /// The state machine's durable position, or `None` if it is in memory.
