@@ -35,11 +35,12 @@ pub(super) struct Port {
 
 impl Port {
     /// Must be called inside the runtime that will serve the port.
-    pub(super) fn new(listener: TcpListener, tls: Option<Tls>) -> Result<Port, StartBeaconError> {
+    pub(super) fn new(listeners: &[TcpListener], tls: Option<Tls>) -> Result<Port, StartBeaconError> {
         let mut sweep = interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        let incoming = Incoming { listener, callers: Callers::default(), sweep, rests: false, yields: false };
+        let register = |listener: &TcpListener| tokio::net::TcpListener::from_std(listener.try_clone()?);
+        let listeners = listeners.iter().map(register).collect::<io::Result<_>>()?;
+        let incoming = Incoming { listeners, callers: Callers::default(), sweep, rests: false, yields: false };
         let server = Server::builder()
             .max_concurrent_streams(CALLS_PER_CONNECTION_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL));
@@ -60,7 +61,7 @@ impl Port {
 
 /// The stream of accepted connections.
 struct Incoming {
-    listener: tokio::net::TcpListener,
+    listeners: Vec<tokio::net::TcpListener>,
     callers: Callers,
     sweep: Interval,
     /// Set after `accept` failed, typically for lack of file descriptors. Retrying immediately would spin on the same error.
@@ -86,7 +87,11 @@ impl Stream for Incoming {
             if self.rests {
                 return Poll::Pending;
             }
-            match ready!(self.listener.poll_accept(context)) {
+
+            // The sockets take turns, so that a flood on one socket does not starve the other.
+            self.listeners.rotate_left(1);
+            let accepted = self.listeners.iter().map(|listener| listener.poll_accept(context)).find(Poll::is_ready);
+            match ready!(accepted.unwrap_or(Poll::Pending)) {
                 Ok((stream, address)) => {
                     // A failure here only adds latency.
                     let _ = stream.set_nodelay(true);

@@ -177,7 +177,9 @@ impl BeaconConfig {
         let address = members.get(&id).unwrap_or(&own).clone();
         let mut config = BeaconConfig::new(id, address);
         config.members.extend(members);
-        config.listen = Some(settings.listen()?.unwrap_or(own.listen()));
+        let listen = settings.listen()?;
+        config.listen = Some(listen.unwrap_or(own.listen()));
+        config.local_address = listen.is_none().then_some(own);
         if let Some(directory) = settings.text(DATA_DIR)? {
             config.data_dir = directory.into();
         }
@@ -348,7 +350,7 @@ mod tests {
         let others: Vec<_> = config.others().map(|(id, address)| format!("{id}={address}")).collect();
         assert_eq!(others, ["2=10.0.0.2:7001", "3=[::1]:7001"]);
         assert_eq!(config.data_dir.to_str(), Some("raftyard-beacon-1"));
-        assert_eq!(config.listen.expect("a port").to_string(), "0.0.0.0:7001");
+        assert_eq!(config.listen.expect("a port").to_string(), "10.0.0.1:7001");
         let times = [config.heartbeat_interval, config.election_timeout_min, config.election_timeout_max];
         assert_eq!(times.map(|time| time.as_millis()), [150, 1500, 3000]);
         // Without a member list, the cluster has one member.

@@ -6,8 +6,9 @@ use super::configuration::{Configuration, Stamp};
 use super::driver::{Driver, Publishes, addresses, build_status};
 use super::environment::EnvironmentError;
 use super::history::History;
+use super::listening;
 use super::mailbox::{INPUTS_MAX, Mailbox, Publish, Replace};
-use super::member::MemberId;
+use super::member::{Address, MemberId};
 use super::peers::Peers;
 use super::protocol::{Guarded, Protocol, Role, StoreId};
 use super::publishers::Publishers;
@@ -78,11 +79,22 @@ pub enum StartBeaconError {
         error: io::Error,
     },
     /// The listen address could not be bound.
-    #[error("listen = {listen}: {error}")]
+    #[error("listen = {listen}: {error}{}", match error.kind() {
+        io::ErrorKind::AddrNotAvailable => "; set RAFTYARD_BEACON_LISTEN to an address of this host",
+        _ => "",
+    })]
     Listen {
         /// The listen address.
         listen: SocketAddr,
         /// The error from the operating system.
+        error: io::Error,
+    },
+    /// The host name in the member's address has no IP address to listen on.
+    #[error("cannot resolve this member's address {address}: {error}; correct it, or set RAFTYARD_BEACON_LISTEN")]
+    Resolve {
+        /// The member's address.
+        address: Address,
+        /// The error of the lookup.
         error: io::Error,
     },
     /// The operating system could not provide a thread, an event loop or random numbers.
@@ -120,8 +132,8 @@ impl Beacon {
         config.validate()?;
         let tls = config.tls.as_ref().map(Tls::read).transpose()?;
         // Bind before opening the directory, so that a duplicate start of a member reports the port and creates no files.
-        let listener = config.listen.map(bind).transpose()?;
-        let listen = listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        let listeners = listening::bind(&config)?;
+        let listen = listeners.first().map(TcpListener::local_addr).transpose()?;
         let (disk, durable) = Disk::open(&config.data_dir, &config.id, StoreId(random()?))?;
         let runtime = OwnRuntime(Some(Builder::new_current_thread().enable_all().build()?));
         let (input, inbox) = mpsc::channel(INPUTS_MAX);
@@ -145,11 +157,11 @@ impl Beacon {
             let _on_runtime = runtime.enter();
             let refused = |error| StartBeaconError::TlsRefused { error: io::Error::other(error) };
             let peers = Peers::new(&config, tls.as_ref(), input).map_err(refused)?;
-            let server = |listener: TcpListener| -> Result<Server, StartBeaconError> {
-                let port = Port::new(listener.try_clone()?, tls.clone())?;
-                Ok(Server { port, listener, service, renewals: renewals.clone() })
+            let server = || -> Result<Server, StartBeaconError> {
+                let port = Port::new(&listeners, tls.clone())?;
+                Ok(Server { port, listeners, service, renewals: renewals.clone() })
             };
-            let server = listener.map(server).transpose()?;
+            let server = listen.is_some().then(server).transpose()?;
             if let Some((files, tls)) = config.tls.clone().zip(tls) {
                 runtime.spawn(renewal::poll_files(files, tls, renewed));
             }
@@ -236,7 +248,7 @@ impl Beacon {
         BeaconService::new(&self.mailbox).into()
     }
 
-    /// Returns the address that the beacon listens on, or `None` if it has no port of its own.
+    /// Returns the address on which the beacon listens for the other members, or `None` if it has no port of its own.
     #[must_use]
     pub fn listen_address(&self) -> Option<SocketAddr> {
         self.listen
@@ -325,14 +337,6 @@ fn reset_affinity() {
     if let Err(error) = sched_getaffinity(Some(process)).and_then(|cpus| sched_setaffinity(None, &cpus)) {
         tracing::debug!(target: LOG_TARGET, "cannot reset the CPU affinity of the beacon's thread: {error}");
     }
-}
-
-fn bind(listen: SocketAddr) -> Result<TcpListener, StartBeaconError> {
-    let listener = TcpListener::bind(listen).and_then(|listener| {
-        listener.set_nonblocking(true)?;
-        Ok(listener)
-    });
-    listener.map_err(|error| StartBeaconError::Listen { listen, error })
 }
 
 fn random() -> io::Result<NonZeroU64> {

@@ -45,6 +45,7 @@ mod driver;
 mod environment;
 mod handle;
 mod history;
+mod listening;
 mod mailbox;
 mod member;
 mod operator;

@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -110,30 +110,19 @@ impl Address {
         self.port
     }
 
-    /// Returns the socket address that a server must bind so that clients can reach the server at this address.
-    ///
-    /// For a loopback host, the result is a loopback address. For any other host, the result is the wildcard address.
-    /// Binding directly to the host could fail, because the host may be a DNS name or may not belong to a local
-    /// interface.
-    #[must_use]
-    pub fn listen(&self) -> SocketAddr {
-        let host = self.host.trim_matches(['[', ']']);
-        let ip = match host.parse::<IpAddr>() {
-            Ok(ip) if ip.is_loopback() => ip,
-            Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
-            Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
-            Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
-            // The name is not resolved yet, so its address family is unknown.
-            Err(_) => wildcard(),
-        };
-        SocketAddr::new(ip, self.port)
+    /// Returns the default of [`BeaconConfig::listen`](crate::BeaconConfig::listen). A name is resolved only at startup,
+    /// so the result is loopback for a name.
+    pub(crate) fn listen(&self) -> SocketAddr {
+        SocketAddr::new(self.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port)
     }
-}
 
-/// Returns the wildcard address. An IPv6 socket also accepts IPv4, unless `bindv6only` is set or the host has no IPv6.
-fn wildcard() -> IpAddr {
-    let only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
-    if only.is_ok_and(|only| only.trim() == "0") { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
+    /// Returns the host's IP address, unless that requires a lookup.
+    pub(crate) fn ip(&self) -> Option<IpAddr> {
+        match self.host.trim_matches(['[', ']']) {
+            "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
+            host => host.parse().ok(),
+        }
+    }
 }
 
 impl FromStr for Address {

@@ -57,8 +57,8 @@ pub(super) async fn next(renewals: &mut Renewals) -> Tls {
 /// A beacon's server.
 pub(super) struct Server {
     pub(super) port: Port,
-    /// A handle to the same listening socket, from which the port is rebuilt after a renewal.
-    pub(super) listener: TcpListener,
+    /// Handles to the same listening sockets, from which the port is rebuilt after a renewal.
+    pub(super) listeners: Vec<TcpListener>,
     pub(super) service: BeaconService,
     pub(super) renewals: Renewals,
 }
@@ -66,7 +66,7 @@ pub(super) struct Server {
 impl Server {
     /// Serves until `end` resolves, and then waits for the calls in flight.
     pub(super) async fn run(self, mut end: oneshot::Receiver<()>) {
-        let Server { mut port, listener, service, mut renewals } = self;
+        let Server { mut port, listeners, service, mut renewals } = self;
         loop {
             let (stop, stopped) = oneshot::channel::<()>();
             let mut serving = tokio::spawn(port.serve(service.clone(), async { drop(stopped.await) }));
@@ -77,8 +77,7 @@ impl Server {
                     serving.await
                 }
                 tls = next(&mut renewals) => {
-                    let renewed = listener.try_clone().map_err(Into::into).and_then(|same| Port::new(same, Some(tls)));
-                    match renewed {
+                    match Port::new(&listeners, Some(tls)) {
                         // The previous server keeps running until its connections have closed.
                         Ok(renewed) => port = renewed,
                         Err(error) => {

@@ -1,8 +1,8 @@
 //! Starting a beacon inside another program.
 
-use raftyard::beacon::{Beacon, BeaconConfig, Role, ServiceName, StartBeaconError};
+use raftyard::beacon::{Beacon, BeaconConfig, Client, Role, ServiceName, StartBeaconError};
 use raftyard_testkit::beacons::BeaconCluster;
-use raftyard_testkit::wait_until;
+use raftyard_testkit::{free_address, wait_until};
 
 #[test]
 fn single_member_clusters_in_one_process_are_independent() {
@@ -24,6 +24,20 @@ fn start_reports_a_port_or_directory_that_is_in_use() {
     );
     let directory = Beacon::start(BeaconConfig { listen: None, ..config }).expect_err("its directory is taken");
     assert!(directory.to_string().contains("in use"), "{directory}");
+}
+
+#[test]
+fn a_member_with_a_host_name_listens_only_on_that_host_and_on_loopback() {
+    // The C library resolves this name to 127.0.0.2 without a DNS query.
+    let port = free_address().port();
+    let address = format!("0x7f000002:{port}").parse().expect("an address");
+    let dir = tempfile::tempdir().expect("a directory");
+    let config = BeaconConfig::new("1".parse().expect("an id"), address);
+    let beacon = Beacon::start(BeaconConfig { data_dir: dir.path().to_owned(), ..config }).expect("startup succeeds");
+    assert_eq!(beacon.listen_address(), Some(([127, 0, 0, 2], port).into()));
+
+    let responds = |host| Client::new(&format!("{host}:{port}"), None).expect("an address").status().is_ok();
+    assert_eq!(["127.0.0.1", "127.0.0.2", "127.0.0.3"].map(responds), [true, true, false]);
 }
 
 #[test]

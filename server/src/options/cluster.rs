@@ -118,14 +118,14 @@ impl Options {
 
     fn beacon(&self, variable: impl Fn(&str) -> Option<OsString>) -> Result<Cluster, OptionError> {
         let members = text(&variable, "CLUSTER")?;
-        let has_listen = text(&variable, "RAFTYARD_BEACON_LISTEN")?.is_some()
-            || self.beacon.as_ref().is_some_and(|(_, table)| table.contains_key("listen"));
         let mut config = match &self.beacon {
             Some((path, table)) => beacon_file::read(path, table, variable)?,
             None => beacon_file::from_variables(variable)?,
         };
-        // The beacon's own default is every interface. See `resolve_listen` for the node's default.
-        config.listen = config.listen.filter(|_| has_listen);
+        // `resolve_listen` replaces the beacon's own default by the node's default.
+        if config.local_address.take().is_some() {
+            config.listen = None;
+        }
         config.allow_unauthenticated |= self.allow_unauthenticated;
 
         // A StatefulSet numbers its pods from 0, but node ids start at 1.
