@@ -16,7 +16,7 @@ use crate::range::KeyRange;
 use crate::store::units::check_boundary;
 use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
-use raftyard_node::service::{Credentials, NameCache};
+use raftyard_node::service::{Credentials, NameCache, PLACEHOLDER_IDS};
 use raftyard_node::settings::{HostPort, Resolver};
 #[cfg(feature = "simulation")]
 use raftyard_node::store::Store;
@@ -26,10 +26,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
-
-/// The ids under which the addresses in `join` are dialled start here. A node of another cluster rejects the identity before it
-/// checks the id.
-const PLACEHOLDER_IDS: u64 = 1 << 62;
 
 /// What a cluster needs to know about its node.
 #[derive(Clone)]
@@ -390,7 +386,7 @@ fn awaited_nodes(setup: &NodeSetup, config: &ClusterConfig, head: &Head, address
 
     let mut awaited = other_seeds(setup.id, config, addresses);
     let behind_names = config.seeds().into_iter().flat_map(|seed| addresses.unlisted_hosts(&seed));
-    awaited.extend((PLACEHOLDER_IDS + config.seeds().len() as u64..).map(NodeId).zip(behind_names));
+    awaited.extend(PLACEHOLDER_IDS.skip(config.seeds().len()).map(NodeId).zip(behind_names));
 
     awaited.retain(|node, seed| match *node {
         node if head.knows(node) => head.is_staying(node),
@@ -402,7 +398,7 @@ fn awaited_nodes(setup: &NodeSetup, config: &ClusterConfig, head: &Head, address
 
 /// Returns the other nodes that the settings name. An address that no listed node has gets a placeholder id.
 fn other_seeds(own: NodeId, config: &ClusterConfig, addresses: &Addresses) -> Names {
-    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(config.seeds());
+    let by_address = PLACEHOLDER_IDS.map(NodeId).zip(config.seeds());
     let by_address = by_address.map(|(placeholder, seed)| (addresses.owner(&seed).unwrap_or(placeholder), seed));
 
     let seeds = addresses.configured.clone().into_iter().chain(by_address);

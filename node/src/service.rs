@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 pub use crate::addresses::{Lookup, NameCache, is_local};
 pub use crate::delivery::blocking::{block_on, block_until};
-pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
+pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials, PLACEHOLDER_IDS};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
 pub use raftyard_runtime::driver::{address_of_core, clock};

@@ -7,11 +7,15 @@ use crate::sync::lock;
 use crate::wire::Refusal;
 use raftyard_raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 /// Maximum number of nodes whose last handshake is remembered.
 const HANDSHAKES_MAX: usize = 1024;
+
+/// The ids under which a node dials an address whose node it does not know. The rejection names the real id.
+pub const PLACEHOLDER_IDS: Range<u64> = 1 << 62..(1 << 62) + (1 << 16);
 
 /// What a node presents in its handshakes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -15,10 +15,12 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+const SUSPENDED: &str = "the replica stays closed until the nodes in the settings have replied";
+
 impl Store for Local {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
         if self.is_suspended() {
-            return Err(io::Error::other("the replica stays closed until the nodes in the settings have replied"));
+            return Err(io::Error::other(SUSPENDED));
         }
         if group != CATALOG && self.is_withdrawing() {
             return Err(io::Error::other("the node waits for the catalog to confirm its lower application_version"));
@@ -42,6 +44,10 @@ impl Store for Local {
             self.activities().note_opened(group, position.is_some());
             Ok(position.unwrap_or_default())
         })
+    }
+
+    fn reason_to_start_closed(&self, _: GroupId) -> Option<&'static str> {
+        self.is_suspended().then_some(SUSPENDED)
     }
 
     fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {

@@ -1,6 +1,6 @@
-//! The first node of a grown cluster returns with a copy of its directories from before the growth.
+//! A node returns with a copy of its directories from a time when it was the only voter.
 //!
-//! These nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot resolve.
+//! Most of these nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot resolve.
 
 use crate::{config, explains, identity, replicas_on, settled};
 use raftyard_cluster::testing::MemoryStore;
@@ -21,14 +21,14 @@ const COPY: usize = 0;
 struct Hosts {
     root: TempDir,
     addresses: Vec<SocketAddr>,
-    stores: [MemoryStore; 4],
+    stores: [MemoryStore; 5],
 }
 
 impl Hosts {
     /// Creates a cluster of node 1, writes to it, stops it, and copies its directories.
     fn new() -> Hosts {
         let mut hosts =
-            Hosts { root: TempDir::new().unwrap(), addresses: free_addresses(3), stores: Default::default() };
+            Hosts { root: TempDir::new().unwrap(), addresses: free_addresses(4), stores: Default::default() };
 
         let first = hosts.open(1, &hosts.joining(&[1])).unwrap();
         first.create([hosts.spec(1)]).wait().unwrap();
@@ -204,4 +204,39 @@ fn the_last_member_does_not_wait_for_the_nodes_that_it_has_removed() {
         identity(&last);
         last.shutdown().unwrap();
     }
+}
+
+const IS_CHILD: &str = "RAFTYARD_CHILD_GROWS";
+const GROWN: &str = "the cluster has grown";
+
+#[test]
+fn the_growth_of_a_cluster_logs_no_error_but_a_wrong_address_does() {
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["old_copies::child_process", "--exact", "--ignored", "--nocapture"]).env(IS_CHILD, "1");
+
+    let output = child.output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{log}");
+
+    let (growth, mistake) = log.split_once(GROWN).unwrap();
+    let placeholders = ((1_u64 << 62) / 1000).to_string();
+    assert!(!growth.contains("ERROR") && !log.contains(&placeholders), "{log}");
+    assert!(mistake.lines().any(|line| line.contains("ERROR") && line.contains("node 9 refuses")), "{log}");
+}
+
+#[test]
+#[ignore = "entry point of a child process"]
+fn child_process() {
+    if std::env::var_os(IS_CHILD).is_none() {
+        return;
+    }
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_max_level(tracing::Level::INFO).init();
+
+    let hosts = Hosts::new();
+    let nodes = hosts.grow(&hosts.joining(&[1, 2, 3]));
+    eprintln!("{GROWN}");
+
+    let _fourth = hosts.open(4, &hosts.joining(&[1])).unwrap();
+    nodes[0].add_node(NodeSpec::new(NodeId(9), hosts.spec(4).address)).wait().unwrap();
+    eventually("a problem", || nodes[0].status().wait().ok()?.nodes.pop()?.problem);
 }

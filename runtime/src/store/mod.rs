@@ -136,6 +136,13 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Why a group's replica must start closed. This is not part of the supported API.
+    #[doc(hidden)]
+    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
+        let _ = group;
+        None
+    }
+
     /// The store's measurements of its own load. This is not part of the supported API.
     #[doc(hidden)]
     fn gauge(&self) -> Option<std::sync::Arc<Gauge>> {

@@ -225,7 +225,7 @@ impl OldCopyGuard {
     fn explain_wait(&self, node: NodeId, address: &HostPort) -> String {
         let own = self.context.node_id();
         let setting = if self.bootstrap.config.is_join_only() { "join" } else { "initial_nodes" };
-        let conflict = self.bootstrap.conflicts.explain_handshake(node).map(|text| format!(" ({text})"));
+        let conflict = self.bootstrap.conflicts.explain_seed(node, address).map(|text| format!(" ({text})"));
 
         format!(
             "node {own} waits for a reply from {address}{}, because its directories name it as the only voter and may \

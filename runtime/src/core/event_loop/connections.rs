@@ -1,6 +1,7 @@
 //! Completes the handshakes of connections, and closes connections.
 
 use super::Core;
+use crate::affiliation::PLACEHOLDER_IDS;
 use crate::core::context::Phase;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::{Notice, Output};
@@ -147,6 +148,9 @@ impl Core {
                 return Err(LinkError::NotRunning { node: hello.node });
             }
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
+            if matches!(refusal, Refusal::Node(_)) && PLACEHOLDER_IDS.contains(&hello.to_node.0) {
+                return Err(LinkError::AskedForId { node: hello.node });
+            }
             return Err(LinkError::Refused { node: hello.node, refusal });
         }
         if self.host.links.add_peer_if_known(&mut self.host.cx, hello.node) {
@@ -237,17 +241,25 @@ impl Core {
             // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Format.write(body));
         }
-        let description = match self.host.links.dialled_peer(link) {
-            _ if refused => error.to_string(),
-            Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
-            None => format!("a connection is closed: {error}"),
+
+        let dialled = self.host.links.dialled_peer(link).map(|(node, ..)| node);
+        let is_placeholder = dialled.is_some_and(|node| PLACEHOLDER_IDS.contains(&node.0));
+        let description = match (dialled, error.refusal()) {
+            (_, Some(refusal)) if is_placeholder => format!("an address in the settings refuses this node: {refusal}"),
+            (_, Some(_)) => error.to_string(),
+            (Some(node), None) if !is_placeholder => format!("the connection to node {node} is closed: {error}"),
+            (_, None) => format!("a connection is closed: {error}"),
         };
+
+        // A placeholder id is dialled in order to get this refusal.
+        let is_intended = matches!(error, LinkError::AskedForId { .. })
+            || is_placeholder && matches!(error.refusal(), Some(Refusal::Node(_)));
 
         // A retirement is part of every orderly removal, and a restart or a partition can cause the other two reasons.
         let may_be_harmless =
             matches!(error.refusal(), Some(Refusal::Retired | Refusal::Unconfirmed | Refusal::Duplicate));
         let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.close_reasons };
-        if !logged.is_new(now, &description) {
+        if is_intended || !logged.is_new(now, &description) {
             tracing::debug!(%link, "{description}");
         } else if refused && !may_be_harmless {
             self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(description)));

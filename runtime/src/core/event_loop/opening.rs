@@ -12,7 +12,7 @@ use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineError, check_matches_log, open_machine_with};
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, OpenedMachine};
-use crate::core::operations::failure::close_replica;
+use crate::core::operations::failure::{CLOSED_BY_APPLICATION, close_replica};
 use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
@@ -36,9 +36,9 @@ impl Core {
         let id = group.group;
         // Discard the chunks of any snapshot that was incomplete when the node stopped.
         self.host.log.wal.abandon_snapshot(id);
-        if self.host.cx.config.start_closed {
+        if let Some(reason) = self.reason_to_start_closed(id) {
             let row = self.restore_without_machine(group, promise, now)?;
-            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row);
+            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row, reason);
             self.clean_up_failed();
             return Ok(());
         }
@@ -80,6 +80,13 @@ impl Core {
         self.host.replicas[row].stored.note_recorded(lost, 0);
         self.campaign_if_last_leader(row);
         Ok(())
+    }
+
+    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
+        if self.host.cx.config.start_closed {
+            return Some(CLOSED_BY_APPLICATION);
+        }
+        self.host.cx.machines.apply_threads()?.store()?.store.reason_to_start_closed(group)
     }
 
     /// Lets a replica that has probably led its group before the node stopped campaign without waiting for a timeout.

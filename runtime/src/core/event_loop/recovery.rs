@@ -13,7 +13,7 @@ use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineMismatch, check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
 use crate::core::operations::engines::close_engine;
-use crate::core::operations::failure::{close_replica, fail_replica};
+use crate::core::operations::failure::{CLOSED_BY_APPLICATION, close_replica, fail_replica};
 use crate::outcome::RestartError;
 use crate::request::{Unavailable, Unknown};
 use raftyard_raft::{GroupId, Instant};
@@ -33,7 +33,8 @@ impl Core {
         self.lifecycle.check_not_replacing(group)?;
         let row = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
         if self.host.replicas[row].runs() {
-            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row);
+            let links = &mut self.host.links.outbox();
+            close_replica(&mut self.host.cx, &mut self.host.replicas, links, row, CLOSED_BY_APPLICATION);
             self.clean_up_failed();
         } else if !matches!(self.host.replicas[row].state(), ReplicaState::Failed(_))
             || self.lifecycle.is_restarting(row)

@@ -10,6 +10,10 @@ use crate::core::transport::outbox::Outbox;
 use crate::request::Unknown;
 use raftyard_raft::{LogIndex, ReplicaId};
 
+/// The reason of a replica that the application has closed.
+pub(in crate::core) const CLOSED_BY_APPLICATION: &str =
+    "the replica was closed with close_group; restart the group to reopen it";
+
 /// Stops a replica whose state machine failed, and returns whether it was running. The other components of the core drop
 /// their state for it in [`Core::clean_up_failed`](crate::core::Core::clean_up_failed).
 pub(in crate::core) fn fail_replica(
@@ -39,17 +43,17 @@ pub(in crate::core) fn fail_replica(
     true
 }
 
-/// Stops a running replica at the application's request. Its status is that of a failed replica.
-pub(in crate::core) fn close_replica(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, row: Row) {
+/// Stops a running replica at the request of the application or its store. Its status is that of a failed replica.
+pub(in crate::core) fn close_replica(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &mut Outbox<'_>,
+    row: Row,
+    reason: &str,
+) {
     let group = replicas[row].raft.group();
     replicas.failing.insert(group, FailingEntry { index: LogIndex(0), times: 1, witnesses: 0 });
-    stop_and_resign(
-        cx,
-        replicas,
-        links,
-        row,
-        "the replica was closed with close_group; restart the group to reopen it".to_owned(),
-    );
+    stop_and_resign(cx, replicas, links, row, reason.to_owned());
 }
 
 fn stop_and_resign(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, row: Row, reason: String) {

@@ -37,6 +37,8 @@ pub(in crate::core) enum LinkError {
     Crowded { node: NodeId },
     #[error("node {node} has sent too much before its identity was confirmed; the connection will be retried")]
     HeldTooMuch { node: NodeId },
+    #[error("node {node} has asked for the id of this node")]
+    AskedForId { node: NodeId },
 }
 
 impl LinkError {
