@@ -267,6 +267,11 @@ impl Group<'_> {
     }
 }
 
+/// Whether a replica on `node` can serve without any peer.
+pub(crate) fn has_only_voter(configuration: &Configuration, node: NodeId) -> bool {
+    configuration.voters().map(|voter| voter.node).eq([node])
+}
+
 /// Whether a group has a voter on each of these nodes, and no other member.
 pub(crate) fn has_only_voters_on(members: &Configuration, nodes: &[NodeId]) -> bool {
     members.members().len() == nodes.len()

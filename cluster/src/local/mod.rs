@@ -116,6 +116,8 @@ pub(crate) struct Local {
     is_restoring: AtomicBool,
     is_withdrawing: AtomicBool,
     is_suspended: AtomicBool,
+    /// Whether the stored head has listed other nodes at startup.
+    had_peers: bool,
     monitor: Monitor,
     pacer: Mutex<Pacer>,
     long_writes: Gate,
@@ -208,6 +210,7 @@ impl Local {
             is_restoring: AtomicBool::new(loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_restoring)),
             is_withdrawing: AtomicBool::new(false),
             is_suspended: AtomicBool::new(false),
+            had_peers: loaded.seen_head.as_ref().is_some_and(|head| head.nodes.len() > 1),
             monitor: Monitor::default(),
             pacer: Mutex::default(),
             long_writes: Gate::default(),

@@ -4,6 +4,7 @@ use super::monitor::Work;
 use super::{Hosted, Local, Symptom, apply, reads, snapshots};
 use crate::catalog::CATALOG;
 use crate::partition::{Command, Phase};
+use crate::steps::has_only_voter;
 use crate::store::events::PartitionEvent;
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -46,8 +47,16 @@ impl Store for Local {
         })
     }
 
-    fn reason_to_start_closed(&self, _: GroupId) -> Option<&'static str> {
-        self.is_suspended().then_some(SUSPENDED)
+    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
+        if self.is_suspended() {
+            return Some(SUSPENDED);
+        }
+
+        let is_only_voter = has_only_voter(&self.hosted(group)?.record.members.configuration, self.own);
+        (is_only_voter && self.had_peers).then_some(
+            "the replica is its partition's only voter and may be an old copy, so it stays closed until the catalog \
+             has confirmed its members",
+        )
     }
 
     fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {

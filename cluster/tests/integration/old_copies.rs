@@ -2,6 +2,7 @@
 //!
 //! Most of these nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot resolve.
 
+use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, explains, identity, replicas_on, settled};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, OpenError};
@@ -204,6 +205,38 @@ fn the_last_member_does_not_wait_for_the_nodes_that_it_has_removed() {
         identity(&last);
         last.shutdown().unwrap();
     }
+}
+
+#[test]
+fn an_old_copy_does_not_serve_a_partition_of_which_it_was_the_only_voter() {
+    let simulation = Simulation::default();
+    let mut config = config(3, "");
+    config.replicas = 1;
+
+    let (nodes, stores) = simulation.open_all(3, &config);
+    nodes[0].propose_exactly_once("a", "old").wait_on(&simulation).unwrap();
+    simulation.settled(&nodes[0], "one copy", |status| replicas_on(status, 1) == 1);
+    let (old_log, old_store) = (simulation.copy_log(1), stores[0].copy());
+
+    // The current directories serve after a restart.
+    simulation.kill(1);
+    let first = simulation.open(1, &config, &stores[0]);
+    assert_eq!(first.read("a", "").wait_on(&simulation).unwrap(), "old");
+
+    first.set_replicas(3).wait_on(&simulation).unwrap();
+    simulation.settled(&first, "three copies", |status| replicas_on(status, 2) + replicas_on(status, 3) == 2);
+    first.propose_exactly_once("a", "+new").wait_on(&simulation).unwrap();
+    (1..=3).for_each(|id| simulation.kill(id));
+
+    simulation.replace_log(1, old_log);
+    let copy = simulation.open(1, &config, &old_store);
+    let requests = copy.with_timeout(Duration::from_secs(5));
+    assert!(requests.read("a", "").wait_on(&simulation).is_err());
+    assert!(requests.propose("a", "+lost").wait_on(&simulation).is_err());
+
+    let _peers = [2, 3].map(|id| simulation.open(id, &config, &stores[id as usize - 1]));
+    simulation.run_for(Duration::from_secs(5));
+    assert_eq!(copy.read("a", "").wait_on(&simulation).unwrap(), "old+new");
 }
 
 const IS_CHILD: &str = "RAFTYARD_CHILD_GROWS";

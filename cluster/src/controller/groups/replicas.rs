@@ -16,7 +16,7 @@ use crate::local::{LocalGroups, Storage};
 use crate::partition::{INITIAL_POSITION, Members, Phase};
 use crate::reconcile::{Listing, Mismatch, Standing};
 use crate::router::{Network, NodeViews};
-use crate::steps::has_only_voters_on;
+use crate::steps::{has_only_voter, has_only_voters_on};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{ControlError, CreateGroupError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
@@ -178,6 +178,10 @@ impl Replicas {
         let may_restart = |status: &GroupStatus| self.cluster.is_some() || self.has_lost_data(status);
 
         let work = match next_action(status.as_ref(), state, has_data) {
+            Action::Adopt((_, members)) if self.may_be_old_copy(group, &members, &placement) => Work::Pending,
+            Action::Restart(status) if self.may_be_old_copy(group, &logged_members(status), &placement) => {
+                Work::Pending
+            }
             Action::Adopt(state) => self.adopt(group, state).await,
             Action::Join => self.join(group, &placement, visit).await,
             Action::Restart(status) if may_restart(status) => self.restart(group, visit).await,
@@ -200,6 +204,22 @@ impl Replicas {
             None => Work::Done,
         };
         if is_reported { work.max(doubts) } else { Work::Pending }
+    }
+
+    /// Whether a partition's replica with these members could serve alone, although it may come from an old copy of
+    /// the directories. Peers reject such a copy, so it cannot read the catalog. If they fail to detect the copy, the
+    /// catalog still shows the voters that the partition has gained since.
+    fn may_be_old_copy(&self, group: GroupId, own: &Members, placement: &Placement) -> bool {
+        let is_alone = |members: &Members| has_only_voter(&members.configuration, self.local.node_id());
+        if group == CATALOG || self.cluster.is_none() || !is_alone(own) {
+            return false;
+        }
+
+        match placement {
+            Placement::Unknown => true,
+            Placement::Listed { members, .. } => members.index > own.index && !is_alone(members),
+            Placement::Unlisted => false,
+        }
     }
 
     fn note_missing(&self, group: GroupId, is_missing: bool) {
@@ -408,4 +428,9 @@ impl Replicas {
             tracing::warn!(%group, %error, "cannot delete the data of {what}");
         }
     }
+}
+
+/// The newest members in a replica's log.
+fn logged_members(status: &GroupStatus) -> Members {
+    Members { configuration: status.configuration.clone().into(), index: status.configuration_index }
 }
