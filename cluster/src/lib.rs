@@ -119,6 +119,7 @@ pub mod simulation {
         stored_partitions, uses_newest_format,
     };
     pub use crate::scheduler::model::Model;
-    pub use crate::startup::{NodeSetup, PreparedCluster, bootstrap_store};
+    pub use crate::startup::simulation::bootstrap_store;
+    pub use crate::startup::{NodeSetup, PreparedCluster};
     pub use crate::vitals::Finding;
 }

@@ -1,13 +1,35 @@
-//! The adapter for peers of release 0.1.5, which describe their errors only as text.
+//! The adapter for peers of release 0.1.5, which describe their errors only as text, and need [`Padding`] in calls.
 //!
 //! This is the only module that parses such a text. Delete it when peers of 0.1.5 are no longer supported, together
-//! with the commands that are not [checked](crate::catalog::Manifest::has_checked_commands).
+//! with the other places that exist for those peers. Most of them test `Manifest::has_checked_commands`.
+//!
+//! | Place | What it does for such peers |
+//! |---|---|
+//! | `router/requests.rs`, `router/once.rs`, `router/request_ids.rs` | Propose unchecked commands in format 3. |
+//! | `router/network.rs` | Sends requests only to confirmed voters in format 3. Raised clusters need that too. |
+//! | `backup/restore/mod.rs` | Does not withdraw a restore in format 3. |
+//! | `backup/remote.rs`, `partition/query_failure.rs` | Accept messages without tagged fields. |
+//! | `controller/conflicts.rs` | Keeps the text of an objection, which that release searches. |
+//! | `migrate/raising.rs` | Raises no cluster by a majority while such a peer polls. |
+//! | `startup/simulation.rs` | Imitates such a peer. |
 
 use crate::error::Rejection;
 use crate::partition::{QueryFailure, Reply};
 use crate::problem::{Problem, cause_of};
 use raftyard_node::errors::Cause;
+use serde::{Deserialize, Deserializer, Serialize};
 use std::time::Duration;
+
+/// An unused value with which release 0.1.5 expects a call to continue. It drops a call that continues differently.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Padding<T>(T);
+
+impl<'de, T: Default + Deserialize<'de>> Deserialize<'de> for Padding<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Padding<T>, D::Error> {
+        // A call of release 0.1.5 may end before its padding.
+        Ok(Padding(T::deserialize(deserializer).unwrap_or_default()))
+    }
+}
 
 /// How the text of each failed query starts.
 const QUERY_FAILURES: [(QueryFailure, &str); 4] = [

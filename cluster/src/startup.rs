@@ -3,6 +3,9 @@
 //! A store without records is either new or lost, and only the log shows which. A lost store must never be
 //! bootstrapped, because the log would be replayed over initial partitions that lack any adopted or recovered data.
 
+#[cfg(feature = "simulation")]
+pub(crate) mod simulation;
+
 use crate::addresses::names::{NameTexts, Names, parse_names, stand_in};
 use crate::addresses::{Addresses, is_same_address};
 use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
@@ -18,8 +21,6 @@ use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Credentials, NameCache, PLACEHOLDER_IDS};
 use raftyard_node::settings::{HostPort, Resolver};
-#[cfg(feature = "simulation")]
-use raftyard_node::store::Store;
 use raftyard_node::{Node, NodeId};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -179,31 +180,10 @@ impl PreparedCluster {
         Ok(())
     }
 
-    /// Makes the node announce the format of the previous release. Returns false, and changes nothing, if that release
-    /// would reject the store.
-    #[cfg(feature = "simulation")]
-    #[must_use]
-    pub fn imitate_previous_release(&mut self) -> bool {
-        let format = crate::catalog::FORMAT_MIN;
-        let may_start = self.metadata.promised.format <= format;
-
-        if may_start {
-            self.supported.format = format;
-        }
-        may_start
-    }
-
     /// The resolver that the node's cores must use.
     #[must_use]
     pub fn resolver(&self) -> Arc<dyn Resolver> {
         Arc::clone(&self.addresses) as Arc<dyn Resolver>
-    }
-
-    /// The store that the node's cores must use.
-    #[cfg(feature = "simulation")]
-    #[must_use]
-    pub fn store(&self) -> Arc<dyn Store> {
-        Arc::clone(&self.local) as Arc<dyn Store>
     }
 }
 
@@ -217,14 +197,6 @@ impl fmt::Debug for NodeSetup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeSetup").field("id", &self.id).finish_non_exhaustive()
     }
-}
-
-/// Stores a node's part of a new cluster without asking the other initial nodes. Release 0.1.3 has left such stores.
-#[cfg(feature = "simulation")]
-pub fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: impl PartitionStore) -> Result<(), OpenError> {
-    let (local, _) = Local::load(id, true, Box::new(store))?;
-    local.prepare(|transaction| transaction.bootstrap(bootstrap(config), config.partitions.sessions_max))?;
-    Ok(())
 }
 
 /// Returns the nodes of all groups in the log of a node that has just opened, or `None` if it has never had a replica.

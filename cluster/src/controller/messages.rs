@@ -1,7 +1,7 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 //!
 //! To give a call or a reply a new field, add it to the message's [`Tagged`] struct, or append such a struct. In a call
-//! that release 0.1.5 knows, [`Padding`] must precede that struct. A reply needs no padding. A poll needs none either,
+//! that release 0.1.5 knows, [`CallPadding`] must precede that struct. A reply needs no padding. A poll needs none either,
 //! because its struct belongs at the end of [`Presence::with_extensions`].
 
 use crate::addresses::names::NameTexts;
@@ -13,6 +13,7 @@ use crate::health::Diagnosis;
 use crate::identity::ClusterId;
 use crate::local::Excerpts;
 use crate::partition::{Attempt, Import};
+use crate::previous_release::Padding;
 use crate::quarantine::{Mark, Observation};
 use crate::range::{Descriptor, KeyRange};
 use crate::reconcile::Mismatch;
@@ -23,7 +24,7 @@ use crate::vitals::{NodeCondition, Verdicts, Vitals};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,7 +90,7 @@ impl Message {
         match decode(call).ok()? {
             poll @ Message::Poll { .. } => Some((poll, Some(Presence::of_poll(call)?))),
             Message::Greeting(mut introduction) => {
-                let (_, extension) = decode_extended::<Message, (Padding, Locations)>(call).ok()?;
+                let (_, extension) = decode_extended::<Message, (CallPadding, Locations)>(call).ok()?;
                 introduction.locations = extension.map(|(_, locations)| locations).unwrap_or_default();
                 Some((Message::Greeting(introduction), None))
             }
@@ -137,7 +138,7 @@ pub(super) struct Locations {
 
 impl Introduction {
     pub(super) fn encode_greeting(&self) -> Bytes {
-        let extension = self.extension().map(|locations| (Padding, locations));
+        let extension = self.extension().map(|locations| (CallPadding::default(), locations));
         encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
     }
 
@@ -176,8 +177,11 @@ pub(crate) struct Presence {
     pub(super) vitals: Vitals,
 }
 
-impl Presence {
-    fn empty() -> Presence {
+/// The [`CallPadding`] of a call.
+pub(crate) type CallPadding = Padding<Presence>;
+
+impl Default for Presence {
+    fn default() -> Presence {
         Presence {
             identity: None,
             release: String::new(),
@@ -188,7 +192,9 @@ impl Presence {
             vitals: Vitals::default(),
         }
     }
+}
 
+impl Presence {
     /// The presence in a poll, followed by the fields that travel as extensions.
     pub(super) fn with_extensions(&self) -> impl Serialize {
         (self, &self.vitals.progress, self.vitals.remembered.extension())
@@ -200,24 +206,6 @@ impl Presence {
         presence.vitals.progress = progress;
         presence.vitals.remembered.set_extension(memory);
         Some(presence)
-    }
-}
-
-/// An unused [`Presence`]. Release 0.1.5 drops a call that continues after its known fields with anything else.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Padding;
-
-impl Serialize for Padding {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Presence::empty().serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Padding {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Padding, D::Error> {
-        // A call of release 0.1.5 may end before its padding.
-        let _ = Presence::deserialize(deserializer);
-        Ok(Padding)
     }
 }
 
@@ -469,8 +457,8 @@ mod tests {
 
     #[test]
     fn a_padded_call_gains_a_field_beside_the_previous_release() {
-        let field_of = |call: &[u8]| decode::<(Message, Padding, Tagged<u64>)>(call).unwrap().2.0;
-        let grown = encode(&(Message::Ping, Padding, Tagged(7_u64)));
+        let field_of = |call: &[u8]| decode::<(Message, CallPadding, Tagged<u64>)>(call).unwrap().2.0;
+        let grown = encode(&(Message::Ping, CallPadding::default(), Tagged(7_u64)));
 
         assert_eq!(field_of(&grown), 7);
         assert_eq!(field_of(&encode(&Message::Ping)), 0);
@@ -492,7 +480,7 @@ mod tests {
         assert!(reply.starts_with(&released) && PollReply::decode(&released).unwrap().1.is_some());
 
         let remembered = PollReply::decode(&reply).unwrap().1.unwrap().verdicts.unwrap().memory;
-        let sent = Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::empty() };
+        let sent = Presence { vitals: Vitals { remembered, ..Vitals::default() }, ..Presence::default() };
         let poll = encode(&(Message::Poll { version: 0, cores: 1, replicas_missing: 0 }, sent.with_extensions()));
 
         let received = Message::decode(&poll).unwrap().1.unwrap();

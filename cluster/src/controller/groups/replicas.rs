@@ -432,5 +432,5 @@ impl Replicas {
 
 /// The newest members in a replica's log.
 fn logged_members(status: &GroupStatus) -> Members {
-    Members { configuration: status.configuration.clone().into(), index: status.configuration_index }
+    Members { configuration: status.configuration.clone(), index: status.configuration_index }
 }
