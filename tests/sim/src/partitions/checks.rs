@@ -354,7 +354,15 @@ impl World {
                 || may_be_only_voter && reason.contains("the nodes in the settings")
         };
 
-        match self.failures(node).into_iter().find(|(group, reason)| !is_excused(*group) && !is_closed(reason)) {
+        // The only voter of a partition stays closed until its node has read the catalog.
+        let stored = self.stored_partitions(node);
+        let awaits_catalog = |group: GroupId, reason: &str| {
+            let is_alone = |own: &StoredPartition| own.members.voters().count() == 1;
+            reason.contains("until the catalog has confirmed") && stored.get(&group).is_some_and(is_alone)
+        };
+
+        let is_expected = |group, reason: &str| is_excused(group) || is_closed(reason) || awaits_catalog(group, reason);
+        match self.failures(node).into_iter().find(|(group, reason)| !is_expected(*group, reason)) {
             Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
             None => Ok(()),
         }
