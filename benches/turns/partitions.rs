@@ -53,6 +53,7 @@ impl Partitions {
                 resolver: None,
                 listen: None,
                 names: Default::default(),
+                nonce: 1,
             };
             PreparedCluster::new(setup, config.clone(), Nothing)
         };

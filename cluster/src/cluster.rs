@@ -90,6 +90,7 @@ impl Cluster {
             resolver: builder.options().resolver.clone(),
             listen,
             names: NameCache::default(),
+            nonce: crate::environment::nonce(),
         };
         let mut prepared = PreparedCluster::new(setup, config, store)?;
         let node = builder.resolver(prepared.resolver()).open_store(Arc::clone(&prepared.local))?;
@@ -123,7 +124,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns [`Rejection::ClusterExists`] if one of the nodes already belongs to a cluster, so a repeated call is harmless. Returns
-    /// another [`Rejection`] if the settings differ. After [`OperationError::InProgress`], the creation completes when all nodes run.
+    /// another [`Rejection`] if the settings differ, or if a node runs an earlier release.
+    /// After [`OperationError::InProgress`], the creation completes when all nodes run.
     /// With [`adopt_data`](ClusterConfig::adopt_data), an interrupted call may leave a cluster of only this node. Complete it with
     /// [`add_node`](Cluster::add_node).
     pub fn create(&self, nodes: impl IntoIterator<Item = NodeSpec>) -> Operation<Result<ClusterId, OperationError>> {
@@ -184,7 +186,7 @@ impl Cluster {
     /// partition may have forgotten the id, it fails with [`RequestError::Unknown`] and is not applied again. The same
     /// holds for a repetition whose response was evicted because of
     /// [`session_bytes_max`](ClusterConfig::session_bytes_max). The error is [`RequestError::Unavailable`] while the
-    /// partition's ids exceed 32 times that size, or while the cluster has no identity.
+    /// partition's ids exceed 32 times that size.
     pub fn propose_with_id(
         &self,
         id: impl Into<Bytes>,
@@ -539,8 +541,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if `old` is running, if the id `new` was used before, if the cluster has fewer nodes
-    /// than replicas, if it has no identity yet, or while a member lists only itself in `initial_nodes`. After any
-    /// other error, repeat the call.
+    /// than replicas, or while a member lists only itself in `initial_nodes`. After any other error, repeat the call.
     pub fn replace_node(&self, old: NodeId, new: NodeId) -> Operation<Result<(), OperationError>> {
         let parts = self.parts.clone();
         let change = format!("replace node {old} with node {new}");
@@ -573,7 +574,7 @@ impl Cluster {
     /// keeps its data. If it stops working meanwhile, its replicas are replaced only after 12 times `down_after`.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the node is not part of the cluster, or if the cluster has no identity yet.
+    /// Returns a [`Rejection`] if the node is not part of the cluster.
     pub fn set_maintenance(&self, node: NodeId, is_in_maintenance: bool) -> Operation<Result<(), OperationError>> {
         let verb = if is_in_maintenance { "start" } else { "end" };
         let change = format!("{verb} the maintenance of node {node}");
@@ -585,7 +586,7 @@ impl Cluster {
     /// still repairs, drains and splits.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the cluster has no identity yet.
+    /// Returns an error if this node cannot reach the catalog.
     pub fn pause_balancing(&self, is_paused: bool) -> Operation<Result<(), OperationError>> {
         let change = if is_paused { "pause the balancing" } else { "resume the balancing" };
         logged(change, self.amend(Amendment::PauseBalancing(is_paused)))
@@ -595,8 +596,7 @@ impl Cluster {
     /// with all partitions of a new cluster to keep its `initial_splits`. [`merge`](Cluster::merge) still removes a kept boundary.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the kept boundaries would form more than 2,048 runs of consecutive group ids, or if the cluster has
-    /// no identity yet.
+    /// Returns a [`Rejection`] if the kept boundaries would form more than 2,048 runs of consecutive group ids.
     pub fn keep_boundaries<'a>(
         &self,
         partitions: impl IntoIterator<Item = &'a Descriptor>,
@@ -616,8 +616,7 @@ impl Cluster {
     /// `IP:PORT` or `NAME:PORT`. Every node resolves a name again whenever it has to reconnect.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the address is invalid, cannot be resolved on this node or belongs to another node, or if the cluster
-    /// has no identity yet.
+    /// Returns a [`Rejection`] if the address is invalid, cannot be resolved on this node or belongs to another node.
     pub fn set_node_address(&self, node: NodeId, address: impl Into<String>) -> Operation<Result<(), OperationError>> {
         let naming = self.parts.naming.clone();
         let address = address.into();
@@ -638,7 +637,7 @@ impl Cluster {
     /// stored. The new values reach the other nodes within about a poll interval.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if a value is invalid, or if the cluster has no identity yet.
+    /// Returns a [`Rejection`] if a value is invalid.
     pub fn change_settings(
         &self,
         change: impl FnOnce(&mut SharedSettings) + Send + 'static,

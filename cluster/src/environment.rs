@@ -52,6 +52,11 @@ impl Host {
     }
 }
 
+/// See [`Environment::nonce`].
+pub(crate) fn nonce() -> u64 {
+    RandomState::new().hash_one(SystemTime::now())
+}
+
 impl Environment for Host {
     fn now(&self) -> Duration {
         Duration::from_nanos(clock::now().0)
@@ -62,7 +67,7 @@ impl Environment for Host {
     }
 
     fn nonce(&self) -> u64 {
-        RandomState::new().hash_one(self.timestamp())
+        nonce()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {

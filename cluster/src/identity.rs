@@ -17,6 +17,10 @@ impl ClusterId {
         }
     }
 
+    pub(crate) fn from_nonce(nonce: u64) -> ClusterId {
+        ClusterId(NonZeroU64::new(nonce).unwrap_or(NonZeroU64::MAX))
+    }
+
     /// Returns the identity as a number, which is never zero.
     #[must_use]
     pub const fn get(self) -> u64 {

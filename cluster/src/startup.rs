@@ -6,10 +6,10 @@
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
 
-use crate::addresses::names::{NameTexts, Names, parse_names, stand_in};
+use crate::addresses::names::{NameTexts, Names, format_names, parse_names, stand_in};
 use crate::addresses::{Addresses, is_same_address};
-use crate::catalog::{CATALOG, FORMAT, Head, MANIFEST_FORMAT, Versions, bootstrap};
-use crate::config::ClusterConfig;
+use crate::catalog::{BootstrapPlan, CATALOG, FORMAT, Genesis, Head, MANIFEST_FORMAT, Manifest, Versions};
+use crate::config::{ClusterConfig, names_of};
 use crate::erased::OrderedMap;
 use crate::error::OpenError;
 use crate::identity::ClusterId;
@@ -45,6 +45,8 @@ pub struct NodeSetup {
     pub listen: Option<SocketAddr>,
     /// Resolves host names.
     pub names: NameCache,
+    /// A random number, which becomes the identity if this node creates a cluster alone.
+    pub nonce: u64,
 }
 
 /// A cluster's store, before its node has started.
@@ -56,6 +58,7 @@ pub struct PreparedCluster {
     pub(crate) supported: Versions,
     pub(crate) seen_head: Option<Head>,
     pub(crate) metadata: NodeMetadata,
+    pub(crate) genesis: Option<Genesis>,
     /// Whether the store has no records although a node has run in the log directory.
     pub(crate) may_be_lost: bool,
     /// If the store was lost, the nodes that the log lists as members.
@@ -75,7 +78,7 @@ impl PreparedCluster {
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, seen_names, metadata, is_recovered, witness }) =
+        let (local, Remembered { mut seen_head, seen_names, mut metadata, is_recovered, witness, mut genesis }) =
             Local::load(setup.id, true, Box::new(store))?;
         local.limit_pages(setup.entry_bytes_max);
 
@@ -104,7 +107,7 @@ impl PreparedCluster {
         }
 
         let log = setup.label.read()?;
-        let identity = check_identities(&local, &metadata, log, &config)?.map_or(0, ClusterId::get);
+        let identity = check_identities(&local, &metadata, genesis.as_ref(), log, &config)?.map_or(0, ClusterId::get);
         let version_min = metadata.manifest.as_ref().map_or(0, |manifest| manifest.versions.application);
         local.set_credentials(Credentials { identity, version: supported.application, version_min });
 
@@ -117,9 +120,13 @@ impl PreparedCluster {
         let may_be_lost = local.is_store_new() && (log.is_used || log.identity.is_some());
         local.prepare(|transaction| {
             if transaction.is_store_new() && is_initial && config.may_create() && !asks_others && !may_be_lost {
-                let catalog = bootstrap(&config);
+                let genesis = genesis.insert(lone_genesis(&config, supported, setup.nonce));
+                let catalog = genesis.catalog(&config.initial_splits);
+
                 seen_head = Some(catalog.head.clone());
                 transaction.bootstrap(catalog, config.partitions.sessions_max);
+                metadata = transaction.store_genesis(genesis);
+                local.set_identity(&genesis.manifest);
             }
         })?;
 
@@ -145,6 +152,7 @@ impl PreparedCluster {
             supported,
             seen_head,
             metadata,
+            genesis,
             may_be_lost,
             former_peers: None,
             awaited,
@@ -240,6 +248,13 @@ pub(crate) fn key_bytes_max(entry_bytes_max: usize) -> usize {
     (entry_bytes_max.saturating_sub(OTHER_BYTES) / 4).clamp(1, KEY_BYTES_MAX)
 }
 
+fn lone_genesis(config: &ClusterConfig, versions: Versions, nonce: u64) -> Genesis {
+    let mut manifest = Manifest::new(ClusterId::from_nonce(nonce), versions, config.shared());
+    manifest.controls.names = format_names(&names_of(&config.initial_nodes));
+
+    Genesis { plan: BootstrapPlan::new(config, &config.initial_nodes), manifest, directories: Vec::new() }
+}
+
 fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenError> {
     if supported.format < promised.format {
         Err(OpenError::Mismatch(
@@ -259,10 +274,12 @@ fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenErr
 fn check_identities(
     local: &Local,
     metadata: &NodeMetadata,
+    genesis: Option<&Genesis>,
     log: Provenance,
     config: &ClusterConfig,
 ) -> Result<Option<ClusterId>, OpenError> {
-    let stored = metadata.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
+    let applied = local.catalog().as_ref().and_then(|catalog| catalog.identity());
+    let stored = metadata.identity().or(applied).or(genesis.map(|genesis| genesis.manifest.identity));
     let logged = log.identity.and_then(ClusterId::new);
     let name = |identity: Option<ClusterId>| {
         identity.map_or("a cluster without an identity".to_owned(), |identity| format!("cluster {identity}"))

@@ -6,6 +6,7 @@
 use crate::sync::lock;
 use crate::wire::Refusal;
 use raftyard_raft::NodeId;
+use raftyard_storage::wal::StoreId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,6 +53,7 @@ pub struct Affiliation {
     /// A copy of the identity in the credentials, which every forwarded request reads.
     identity: AtomicU64,
     is_greeting: OnceLock<fn(&[u8]) -> bool>,
+    store: OnceLock<StoreId>,
 }
 
 #[derive(Debug, Default)]
@@ -130,6 +132,16 @@ impl Affiliation {
 
     pub(crate) fn is_greeting(&self, call: &[u8]) -> bool {
         self.is_greeting.get().is_some_and(|is_greeting| is_greeting(call))
+    }
+
+    /// Returns the random id of this node's data directory, once a core has opened.
+    #[must_use]
+    pub fn directory(&self) -> Option<[u8; 16]> {
+        self.store.get().map(|store| store.0.to_le_bytes())
+    }
+
+    pub(crate) fn set_directory(&self, store: StoreId) {
+        self.store.get_or_init(|| store);
     }
 
     /// Returns the identity in this node's credentials, without taking a lock.

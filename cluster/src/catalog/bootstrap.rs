@@ -1,6 +1,6 @@
 //! The initial state of a cluster. Every initial node computes it separately, so the computation must never change.
 
-use super::{CATALOG, Catalog, Entry, Head, NodeRecord};
+use super::{CATALOG, Catalog, Entry, Head, Manifest, NodeRecord};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::erased::{OrderBy, OrderedMap};
@@ -37,7 +37,44 @@ pub(crate) struct BootstrapPlan {
     checksum: u32,
 }
 
-/// Places the groups round-robin. The placement review improves on this once the cluster runs.
+/// The random id of a node's log directory.
+pub(crate) type DirectoryId = [u8; 16];
+
+/// The decision to create a cluster, which one initial node makes for all. Each initial node stores it and passes it on.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Genesis {
+    pub(crate) plan: BootstrapPlan,
+    /// The manifest of the first catalog.
+    pub(crate) manifest: Manifest,
+    /// The directory with which each other initial node has agreed. No other directory may create that node's replicas.
+    pub(crate) directories: Vec<(NodeId, DirectoryId)>,
+}
+
+impl Genesis {
+    /// Returns the first catalog. Its replica ids depend on the identity, so that its groups reject those of any
+    /// other cluster with the same plan.
+    pub(crate) fn catalog(&self, splits: &[Bytes]) -> Catalog {
+        let checksum = crc32c::crc32c_append(self.plan.checksum, &self.manifest.identity.get().to_le_bytes());
+        let plan = BootstrapPlan { checksum, ..self.plan.clone() };
+
+        plan.catalog(splits).with_manifest(Some(self.manifest.clone()))
+    }
+}
+
+impl Entry {
+    /// Whether a partition may never have had a leader, and needs the bootstrap of an absent node to elect one. A later
+    /// generation comes from a split or a recovery instead.
+    pub(crate) fn may_need_bootstrap(&self, head: &Head, is_present: impl Fn(NodeId) -> bool) -> bool {
+        let configuration = &self.members.configuration;
+        let is_settled = |node| !head.is_staying(node) || is_present(node);
+        let may_be_new = self.usage.is_none() && self.descriptor.generation == 1;
+
+        may_be_new && !configuration.has_quorum(|replica| configuration.node_of(replica).is_some_and(is_settled))
+    }
+}
+
+/// Returns the first catalog of these settings, without a manifest.
+#[cfg(any(test, feature = "simulation"))]
 pub(crate) fn bootstrap(config: &ClusterConfig) -> Catalog {
     BootstrapPlan::new(config, &config.initial_nodes).catalog(&config.initial_splits)
 }
@@ -49,6 +86,7 @@ impl BootstrapPlan {
         BootstrapPlan { ring, replicas, sessions_max, checksum }
     }
 
+    /// Places the groups round-robin. The placement review improves on this once the cluster runs.
     pub(crate) fn catalog(&self, splits: &[Bytes]) -> Catalog {
         let BootstrapPlan { ring, replicas, checksum, .. } = self.clone();
         let partition = |(index, start): (usize, &Bytes)| {
@@ -62,6 +100,7 @@ impl BootstrapPlan {
         self.ring.iter().any(|listed| listed.id == node)
     }
 
+    /// Whether an earlier release has created a cluster from this plan.
     pub(crate) fn is_origin_of(&self, head: &Head) -> bool {
         head.descends_from(&self.catalog(&[]).head)
     }

@@ -1,7 +1,7 @@
 //! The part of the catalog that has the cluster's identity, its versions and its shared settings.
 //!
-//! The initial nodes compute their first catalog separately, so it cannot have a random identity. The catalog's first
-//! leader therefore proposes the manifest, and no node serves a request before that.
+//! A new cluster has a manifest in its first catalog. In the cluster of an earlier release or of a recovery, the catalog's
+//! leader proposes the manifest, and no node serves a request before that.
 
 use super::{Claim, Entry, Head, Restore};
 use crate::catalog::controls::{Boundaries, Controls, RUNS_MAX};

@@ -9,7 +9,9 @@ mod manifest;
 mod nodes;
 mod restore;
 
-pub(crate) use bootstrap::{BootstrapPlan, Origin, alternate_zones, bootstrap, round_robin};
+#[cfg(any(test, feature = "simulation"))]
+pub(crate) use bootstrap::bootstrap;
+pub(crate) use bootstrap::{BootstrapPlan, DirectoryId, Genesis, Origin, alternate_zones, round_robin};
 pub(crate) use manifest::{Amendment, FORMAT, FORMAT_MIN, MANIFEST_FORMAT, Manifest, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};

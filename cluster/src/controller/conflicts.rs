@@ -19,7 +19,7 @@ pub(super) struct Objection {
     pub(super) text: String,
 }
 
-/// The identities of two different clusters. A cluster has none until its first leader has proposed one.
+/// The identities of two different clusters. A raised or recovered cluster has none until its leader has proposed one.
 #[derive(Clone, Copy)]
 pub(super) struct Identities {
     pub(super) ours: Option<ClusterId>,

@@ -5,7 +5,7 @@
 //! because its struct belongs at the end of [`Presence::with_extensions`].
 
 use crate::addresses::names::NameTexts;
-use crate::catalog::{BootstrapPlan, Entry, Head, Manifest, Versions};
+use crate::catalog::{BootstrapPlan, DirectoryId, Entry, Head, Manifest, Versions};
 use crate::codec::{Tagged, decode, decode_extended, encode, encode_extended};
 use crate::config::ClusterConfig;
 use crate::erased::OrderedMap;
@@ -48,7 +48,8 @@ pub(crate) enum Message {
     /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails. A node that has
     /// lost log records extends the reply by `true`.
     Sync,
-    /// The reply is the receiver's [`Introduction`]. The call and the reply may be extended by [`Locations`].
+    /// The reply is the receiver's [`Introduction`]. The call and the reply are extended by [`Locations`], and by
+    /// tagged [`GreetingFields`].
     Greeting(Box<Introduction>),
     /// Asks a partition's leader to compare its replicas, with a timeout per step. The reply is `None` from any other
     /// node, and otherwise a result with a `Verification`.
@@ -90,8 +91,8 @@ impl Message {
         match decode(call).ok()? {
             poll @ Message::Poll { .. } => Some((poll, Some(Presence::of_poll(call)?))),
             Message::Greeting(mut introduction) => {
-                let (_, extension) = decode_extended::<Message, (CallPadding, Locations)>(call).ok()?;
-                introduction.locations = extension.map(|(_, locations)| locations).unwrap_or_default();
+                let (_, extension) = decode_extended::<Message, (CallPadding, _)>(call).ok()?;
+                introduction.set_extension(extension.map(|(_, extension)| extension));
                 Some((Message::Greeting(introduction), None))
             }
             message => Some((message, None)),
@@ -126,6 +127,20 @@ pub(crate) struct Introduction {
     /// It travels as an extension.
     #[serde(skip)]
     pub(super) locations: Locations,
+    /// They travel after the locations.
+    #[serde(skip)]
+    pub(super) fields: GreetingFields,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct GreetingFields {
+    /// A node of release 0.1.5 sends none.
+    pub(super) directory: Option<DirectoryId>,
+    /// The versions that the node supports.
+    pub(super) supported: Versions,
+    /// The encoded `Genesis`, if the node is an initial node and has bootstrapped.
+    pub(super) genesis: Option<Bytes>,
 }
 
 /// The addresses that an introduction's head and plan cannot express.
@@ -138,16 +153,26 @@ pub(super) struct Locations {
 
 impl Introduction {
     pub(super) fn encode_greeting(&self) -> Bytes {
-        let extension = self.extension().map(|locations| (CallPadding::default(), locations));
-        encode_extended(&Message::Greeting(Box::new(self.clone())), extension)
+        encode(&(Message::Greeting(Box::new(self.clone())), CallPadding::default(), self.extension()))
     }
 
     pub(super) fn encode_reply(&self) -> Bytes {
-        encode_extended(self, self.extension())
+        encode(&(self, self.extension()))
     }
 
-    fn extension(&self) -> Option<&Locations> {
-        (self.locations != Locations::default()).then_some(&self.locations)
+    pub(super) fn decode_reply(reply: &[u8]) -> Option<Introduction> {
+        let (mut introduction, extension): (Introduction, _) = decode_extended(reply).ok()?;
+
+        introduction.set_extension(extension);
+        Some(introduction)
+    }
+
+    fn extension(&self) -> (&Locations, Tagged<&GreetingFields>) {
+        (&self.locations, Tagged(&self.fields))
+    }
+
+    fn set_extension(&mut self, extension: Option<(Locations, Tagged<GreetingFields>)>) {
+        (self.locations, Tagged(self.fields)) = extension.unwrap_or_default();
     }
 }
 
@@ -464,6 +489,25 @@ mod tests {
         assert_eq!(field_of(&encode(&Message::Ping)), 0);
         // Release 0.1.5 decodes every call in this way.
         assert!(decode_extended::<Message, Presence>(&grown).is_ok());
+    }
+
+    #[test]
+    fn the_previous_release_and_this_one_read_each_others_greetings() {
+        let locations = Locations { moved_to: Some(([127, 0, 0, 1], 1).into()), ..Locations::default() };
+        let fields = GreetingFields { directory: Some([7; 16]), ..GreetingFields::default() };
+        let new = Introduction { locations: locations.clone(), fields, ..Introduction::default() };
+
+        let (_, extension) = decode_extended::<Message, (Presence, Locations)>(&new.encode_greeting()).unwrap();
+        assert_eq!(extension.unwrap().1, locations);
+        assert_eq!(decode_extended::<Introduction, Locations>(&new.encode_reply()).unwrap().1, Some(locations.clone()));
+
+        for old in [None, Some(&locations)] {
+            let reply = Introduction::decode_reply(&encode_extended(&new, old)).unwrap();
+            assert_eq!((reply.locations.moved_to.is_some(), reply.fields.directory), (old.is_some(), None));
+
+            let greeting = Message::Greeting(Box::default());
+            assert!(Message::decode(&encode_extended(&greeting, old.map(|old| (Presence::default(), old)))).is_some());
+        }
     }
 
     #[test]

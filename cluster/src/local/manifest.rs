@@ -21,11 +21,7 @@ impl Local {
 
     /// Adopts a manifest from the catalog, and rejects the nodes that it excludes from now on.
     pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
-        if let Some(affiliation) = self.affiliation.get() {
-            let identity = manifest.identity.get();
-            let version_min = manifest.versions.application;
-            affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
-        }
+        self.set_identity(&manifest);
         self.is_restoring.store(manifest.is_restoring(), Ordering::Relaxed);
         self.has_checked_commands.fetch_or(manifest.has_checked_commands(), Ordering::Relaxed);
         self.integrity.follow_manifest(&manifest);
@@ -38,6 +34,15 @@ impl Local {
             for group in listed.chain(self.marked_partitions()) {
                 self.activities().wake(group);
             }
+        }
+    }
+
+    /// Rejects the nodes that a manifest excludes from now on.
+    pub(crate) fn set_identity(&self, manifest: &Manifest) {
+        if let Some(affiliation) = self.affiliation.get() {
+            let identity = manifest.identity.get();
+            let version_min = manifest.versions.application;
+            affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
     }
 
@@ -67,7 +72,7 @@ impl Local {
         self.is_restoring.load(Ordering::Relaxed)
     }
 
-    /// The identity from the manifest, the log directory or the settings.
+    /// The identity from the manifest, the genesis, the log directory or the settings.
     pub(crate) fn identity(&self) -> Option<ClusterId> {
         ClusterId::new(self.affiliation.get()?.identity())
     }

@@ -57,7 +57,7 @@ pub(crate) use transaction::Transaction;
 pub(crate) use views::{BlockingStore, LocalGroups, ReplicaIntegrity, Storage};
 
 use crate::addresses::names::NameTexts;
-use crate::catalog::{CATALOG, Catalog, Head, Manifest};
+use crate::catalog::{CATALOG, Catalog, Genesis, Head, Manifest};
 use crate::context::catch_panic;
 use crate::error::Rejection;
 use crate::local::pacing::Pacer;
@@ -138,6 +138,7 @@ pub(crate) struct Remembered {
     pub(crate) is_recovered: bool,
     /// The node that has shown that the store is an old copy.
     pub(crate) witness: Option<NodeId>,
+    pub(crate) genesis: Option<Genesis>,
 }
 
 impl Local {
@@ -237,6 +238,7 @@ impl Local {
                 metadata: loaded.metadata,
                 is_recovered,
                 witness: loaded.witness,
+                genesis: loaded.genesis,
             },
         ))
     }

@@ -8,7 +8,7 @@ use super::marks::Marks;
 use super::positions::StoredPositions;
 use super::{Hosted, NodeMetadata, Table};
 use crate::addresses::names::NameTexts;
-use crate::catalog::{CATALOG, Catalog, Head};
+use crate::catalog::{CATALOG, Catalog, Genesis, Head};
 use crate::codec::{decode, decode_extended};
 use crate::erased::OrderedMap;
 use crate::partition::{ClientId, Record, SessionId};
@@ -35,7 +35,7 @@ pub(crate) enum Key {
     /// `Entry`.
     CatalogEntry(GroupId),
     /// `Head`. Every node stores a copy, which has the addresses that it needs after a restart. It is extended by
-    /// `NameTexts` if there are any, because a new cluster has no manifest yet.
+    /// `NameTexts` if there are any, because the node may not have stored a manifest yet.
     SeenHead,
     /// `u32`. The checksum of the recovery plan that has rewritten this store.
     Recovery,
@@ -70,6 +70,8 @@ pub(crate) enum Key {
     /// `KeyRange`. The commands for these keys are checked, although the node has no catalog. The record outlasts its
     /// partition, and keeps release 0.1.5 from opening the store.
     Checked(GroupId),
+    /// `Genesis`, if this node is an initial node. The record belongs to format 4.
+    Genesis,
 }
 
 #[derive(Default)]
@@ -86,6 +88,7 @@ pub(crate) struct Loaded {
     pub(crate) recovery: Option<u32>,
     pub(super) banned: Vec<NodeId>,
     pub(super) witness: Option<NodeId>,
+    pub(super) genesis: Option<Genesis>,
     pub(crate) metadata: NodeMetadata,
     pub(super) is_replayed: bool,
     pub(super) checked: KeySet,
@@ -124,6 +127,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Banned(node) => loaded.banned.push(node),
             Key::Witness => loaded.witness = Some(decode(&value)?),
             Key::Checked(_) => loaded.checked.insert(decode(&value)?),
+            Key::Genesis => loaded.genesis = Some(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
             Key::NodeMetadata => {
                 loaded.metadata = decode(&value)?;

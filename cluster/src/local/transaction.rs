@@ -11,7 +11,7 @@ use super::records::Key;
 use super::writer::{Access, write_records};
 use super::{Hosted, Local, NodeMetadata, deltas};
 use crate::addresses::names::NameTexts;
-use crate::catalog::{CATALOG, Catalog, Head};
+use crate::catalog::{CATALOG, Catalog, Genesis, Head};
 use crate::codec::{encode, encode_extended};
 use crate::erased::OrderedMap;
 use crate::lock::lock;
@@ -315,6 +315,15 @@ impl<'a> Transaction<'a> {
         self.store_seen_head(&catalog.head, &NameTexts::new());
         let hosts_catalog = catalog.head.wanted.contains(&own);
         self.replace_catalog(hosts_catalog.then_some(catalog));
+    }
+
+    /// Stores the genesis of a new cluster, and promises its versions. Returns the node's new metadata.
+    pub(crate) fn store_genesis(&mut self, genesis: &Genesis) -> NodeMetadata {
+        let metadata = NodeMetadata { promised: genesis.manifest.versions, manifest: None };
+
+        self.records.insert(Key::Genesis, Some(encode(genesis)));
+        self.store_metadata(&metadata);
+        metadata
     }
 
     /// Stores a partition that a split or the bootstrap has created.

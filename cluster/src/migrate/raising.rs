@@ -5,7 +5,7 @@
 //! rejects it, so it never receives a new command. Otherwise it supports the format. Its application version is
 //! unknown, so that version does not rise beyond what the nodes have already promised.
 
-use crate::catalog::{Amendment, Catalog, Command, Entry, FORMAT, FORMAT_MIN, Head, Manifest, Versions};
+use crate::catalog::{Amendment, Catalog, Command, FORMAT, FORMAT_MIN, Head, Manifest, Versions};
 use raftyard_node::NodeId;
 
 /// A listed node that has polled recently.
@@ -41,7 +41,13 @@ pub(crate) fn raise_by_majority(
 
     // A node whose store cannot write never promises. It stops counting as alive, as it would in any other cluster.
     let promising = || attendees.iter().filter(|attendee| attendee.promised.covers(LOWEST));
-    if !is_majority(head, promising()) || entries.values().any(|entry| may_need_bootstrap(entry, head, attendees)) {
+    if !is_majority(head, promising()) {
+        return None;
+    }
+
+    // Such a cluster has no genesis, so an initial node creates its first replicas only while there is no identity.
+    let attends = |node| attendees.iter().any(|attendee| attendee.node == node);
+    if entries.values().any(|entry| entry.may_need_bootstrap(head, attends)) {
         return None;
     }
 
@@ -59,16 +65,6 @@ fn may_decide(head: &Head, attendees: &[Attendee]) -> bool {
 fn is_majority<'a>(head: &Head, attendees: impl Iterator<Item = &'a Attendee>) -> bool {
     let staying = head.nodes.keys().filter(|node| head.is_staying(**node)).count();
     attendees.filter(|attendee| head.is_staying(attendee.node)).count() * 2 > staying
-}
-
-/// Whether a partition may never have had a leader, and needs an absent node to elect one. An initial node creates its
-/// first replicas only while the cluster has no identity. A later generation comes from a split or a recovery instead.
-fn may_need_bootstrap(entry: &Entry, head: &Head, attendees: &[Attendee]) -> bool {
-    let configuration = &entry.members.configuration;
-    let is_settled = |node| !head.is_staying(node) || attendees.iter().any(|attendee| attendee.node == node);
-    let may_be_new = entry.usage.is_none() && entry.descriptor.generation == 1;
-
-    may_be_new && !configuration.has_quorum(|replica| configuration.node_of(replica).is_some_and(is_settled))
 }
 
 #[cfg(test)]

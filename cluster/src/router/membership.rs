@@ -1,6 +1,6 @@
 //! Tracks whether this node is a member of a cluster, and of which cluster.
 
-use crate::catalog::Manifest;
+use crate::catalog::{DirectoryId, Manifest};
 use crate::context::NodeContext;
 use crate::error::RequestError;
 use crate::identity::ClusterId;
@@ -166,6 +166,16 @@ impl MembershipTracker {
 
     pub(crate) fn set_manifest(&self, manifest: Arc<Manifest>) {
         self.local.set_manifest(manifest);
+    }
+
+    /// Presents the identity of a cluster that this node has just bootstrapped.
+    pub(crate) fn set_identity(&self, first: &Manifest) {
+        self.local.set_identity(first);
+        self.local.set_listed(true);
+    }
+
+    pub(crate) fn directory(&self) -> Option<DirectoryId> {
+        self.local.affiliation()?.directory()
     }
 
     pub(crate) fn set_listed(&self, is_listed: bool) {

@@ -5,6 +5,9 @@ use crate::{
     config, config_without_redundancy, explains, identity, join_config, open, open_all, open_bootstrapped, refusal,
     replicas_on, settled, spec,
 };
+use futures_util::FutureExt;
+use futures_util::future::join_all;
+use raftyard_cluster::simulation::uses_newest_format;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
 use raftyard_node::errors::Cause;
@@ -86,6 +89,104 @@ fn initial_nodes_create_a_cluster_only_when_all_of_them_have_replied() {
 
     let _third = simulation.open(3, &config, &MemoryStore::default());
     assert_eq!(nodes[0].propose_exactly_once("a", "x").wait_on(&simulation).unwrap(), "x");
+}
+
+fn has_records(store: &MemoryStore) -> bool {
+    !store.records().unwrap().is_empty()
+}
+
+#[test]
+fn the_first_catalog_has_the_newest_format_and_a_new_identity() {
+    for count in [1, 3] {
+        let simulation = Simulation::default();
+
+        let identities = [(); 2].map(|()| {
+            let (nodes, stores) = simulation.open_all(count, &config(count, ""));
+            simulation.wait_until("the first catalog", || stores.iter().any(has_records));
+            assert!(stores.iter().any(|store| uses_newest_format(&store.records().unwrap())));
+
+            let identity = |node| simulation.settled(node, "the start", |_| true).identity;
+            let first = identity(&nodes[0]);
+            assert!(nodes.iter().all(|node| identity(node) == first));
+
+            (1..=count).for_each(|id| simulation.kill(id));
+            (1..=count).for_each(|id| simulation.erase_disk(id));
+            first
+        });
+        assert_ne!(identities[0], identities[1]);
+    }
+}
+
+/// Creates a cluster in which node 3 alone hosts the key `z`. That node stops after its reply, and before it bootstraps.
+fn create_without_the_last_bootstrap(simulation: &Simulation) -> (ClusterConfig, Vec<Cluster>, Vec<MemoryStore>) {
+    let mut config = config_without_redundancy();
+    config.join = config.initial_nodes.drain(..).map(|node| node.address).collect();
+
+    let (nodes, stores) = simulation.open_all(3, &config);
+    let mut creation = nodes[0].create([1, 2, 3].map(spec));
+    simulation.wait_until("the first catalog", || (&mut creation).now_or_never().is_some() || has_records(&stores[0]));
+    simulation.kill(3);
+    assert!(!has_records(&stores[2]));
+
+    creation.wait_on(simulation).unwrap();
+    (config, nodes, stores)
+}
+
+#[test]
+fn an_initial_node_that_has_missed_the_bootstrap_repeats_it_with_any_other_initial_node() {
+    let simulation = Simulation::default();
+    let (config, nodes, stores) = create_without_the_last_bootstrap(&simulation);
+    nodes[0].change_settings(|settings| settings.split_load = 7).wait_on(&simulation).unwrap();
+
+    // A further node could not tell node 3 that it must bootstrap.
+    let error = nodes[1].add_node(spec(4)).wait_on(&simulation).unwrap_err();
+    assert!(error.is_retryable() && error.to_string().contains("start all initial nodes"), "{error}");
+
+    [1, 2].into_iter().for_each(|id| simulation.kill(id));
+    let [second, third] = [2, 3].map(|id| simulation.open(id, &config, &stores[id as usize - 1]));
+    assert_eq!(second.propose_exactly_once("z", "x").wait_on(&simulation).unwrap(), "x");
+    assert_eq!(third.status().wait_on(&simulation).unwrap().settings.split_load, 7);
+    second.add_node(spec(4)).wait_on(&simulation).unwrap();
+}
+
+#[test]
+fn an_emptied_initial_node_does_not_bootstrap_again() {
+    let simulation = Simulation::default();
+    let (config, nodes, stores) = create_without_the_last_bootstrap(&simulation);
+
+    // Node 2 never meets the directory of node 3, so its transport accepts any other directory.
+    simulation.kill(2);
+    let third = simulation.open(3, &config, &stores[2]);
+    third.propose_exactly_once("z", "x").wait_on(&simulation).unwrap();
+    drop(nodes);
+    [1, 3].into_iter().for_each(|id| simulation.kill(id));
+
+    simulation.erase_disk(3);
+    let _second = simulation.open(2, &config, &stores[1]);
+    let emptied = simulation.open(3, &config, &MemoryStore::default());
+    assert!(emptied.read("z", "").wait_on(&simulation).is_err());
+    assert!(emptied.local_partitions().is_empty());
+}
+
+#[test]
+fn concurrent_calls_of_create_with_the_same_nodes_create_one_cluster() {
+    for delay in (0..8).map(Duration::from_millis) {
+        let simulation = Simulation::default();
+        let (nodes, _) = simulation.open_all(3, &join_config(&[1]));
+        simulation.run_for(Duration::from_millis(10));
+
+        let create = async |(index, turn): (usize, u32)| {
+            simulation.sleep(delay * turn).await;
+            nodes[index].create([1, 2, 3].map(spec)).await
+        };
+        let results = join_all([(2, 0), (0, 1), (1, 1)].map(create)).wait_on(&simulation);
+        let created: Vec<_> = results.into_iter().flatten().collect();
+
+        assert_eq!(created.len(), 1, "{delay:?}");
+        for node in &nodes {
+            assert_eq!(simulation.settled(node, "the start", |_| true).identity, Some(created[0]));
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Brings a node into a cluster, by exchanging greetings until the node can bootstrap or join.
 //!
-//! A node bootstraps in two cases: all listed nodes have the same [`BootstrapPlan`] and none knows a cluster, or an
-//! existing cluster was created from this node's own plan and still expects its initial replicas. In any doubt, the
-//! node waits and logs why. A node whose log has been used never bootstraps.
+//! If all listed nodes have the same [`BootstrapPlan`] and none knows a cluster, one of them makes the [`Genesis`] and
+//! bootstraps. The others bootstrap when a greeting brings them that genesis. In any doubt, a node waits and logs why.
+//! A node whose log has been used never bootstraps.
 
 mod old_copy;
 mod state;
@@ -13,13 +13,14 @@ pub(super) use state::History;
 
 use super::client::CatalogClient;
 use super::conflicts::{Conflicts, Identities, Objection, different_clusters};
-use super::messages::{Intent, Introduction, Locations};
+use super::messages::{GreetingFields, Intent, Introduction, Locations};
 use super::naming::{Naming, look_up_all};
+use super::view::View;
 use super::warnings::Warnings;
 use crate::addresses::Addresses;
 use crate::addresses::names::{Names, format_names, parse_names};
-use crate::catalog::{BootstrapPlan, Head};
-use crate::codec::decode_extended;
+use crate::catalog::{BootstrapPlan, Catalog, Genesis, Head, Manifest};
+use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR, NodeSpec, check_nodes, names_of};
 use crate::context::NodeContext;
 use crate::erased::concurrent::join_all;
@@ -34,13 +35,15 @@ use crate::startup::explain_lone_creator;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, Cause, NoReply};
 use raftyard_node::settings::HostPort;
-use state::{Reaction, Stage, State};
+use state::{Decision, Reaction, Round, Stage, State, Traits};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
-use votes::{check_agreement, check_vote};
+use votes::{Vote, check_agreement, check_vote};
 
 /// The number of call timeouts for which a node is reserved for a `create`. A waiting call renews its reservations.
 const RESERVED_FOR: u32 = 4;
+
+const RIVAL_CALL: &str = "a call of create is in progress on another node";
 
 pub(crate) struct Bootstrap {
     context: NodeContext,
@@ -73,10 +76,7 @@ impl Bootstrap {
 
         // Requests can be routed before the bootstrap has finished.
         if let Some(plan) = state.plan().filter(|_| state.stage() == Stage::Waiting) {
-            let mut routes = views.local.routes();
-            for entry in plan.catalog(&config.initial_splits).entries.into_values() {
-                routes.learn(&entry.descriptor, &entry.members);
-            }
+            *views.local.routes() = routes_of(Some(plan.catalog(&config.initial_splits)));
         }
 
         Bootstrap {
@@ -147,7 +147,7 @@ impl Bootstrap {
         self.resolve_seeds(&nodes, &names).await;
 
         let mut plan = self.plan_for(&nodes, &names).map_err(Rejection::Invalid)?;
-        self.wait_for_agreement(&plan, &names).await?;
+        let (round, mut votes) = self.wait_for_agreement(&plan, &names).await?;
 
         let mut added_later = Vec::new();
         if lock(&self.state).adopts_data() {
@@ -158,9 +158,11 @@ impl Bootstrap {
         }
 
         names.retain(|node, _| plan.lists(*node));
+        votes.retain(|vote| plan.lists(vote.node));
         self.addresses.extend_names(names);
-        if !self.decide(Some(plan)) {
-            return Err(Rejection::ClusterExists(own).into());
+
+        if !self.decide(self.propose_genesis(plan, &votes), Some(round)) {
+            return Err(self.explain_lost_round());
         }
 
         let manifest = self.catalog.wait_for(timeout, |_| self.catalog.manifest()).await;
@@ -172,7 +174,15 @@ impl Bootstrap {
         Ok(identity)
     }
 
-    /// Checks that no running member would create a second cluster if it lost its directory after `new` was added.
+    fn explain_lost_round(&self) -> OperationError {
+        if lock(&self.state).has_cluster() {
+            return Rejection::ClusterExists(self.context.node_id()).into();
+        }
+        self.membership.unavailable_or_failed(Problem::new(Cause::NotReady, RIVAL_CALL)).into()
+    }
+
+    /// Checks that no running member would create a second cluster if it lost its directory after `new` was added, and
+    /// waits for the initial nodes that partitions depend on.
     pub(crate) async fn check_addition(&self, new: NodeId) -> Result<(), OperationError> {
         let own = self.context.node_id();
         let reject = |node| Err(Rejection::Invalid(explain_lone_creator(node)).into());
@@ -188,6 +198,7 @@ impl Bootstrap {
         if !self.catalog.is_current() {
             self.catalog.with_current_view(|_, _| ()).await?;
         }
+        self.wait_for_initial_nodes().await?;
 
         let mut others: BTreeSet<NodeId> = {
             let view = self.catalog.view();
@@ -204,11 +215,34 @@ impl Bootstrap {
         Ok(())
     }
 
+    /// An added node has no genesis, so its greeting would make an initial node join without its first replicas.
+    async fn wait_for_initial_nodes(&self) -> Result<(), OperationError> {
+        let Some(initial) = lock(&self.state).genesis().map(|genesis| genesis.plan.ring.len()) else { return Ok(()) };
+
+        let is_ready = |view: &View| {
+            let head = view.head.as_ref()?;
+            let has_grown = head.nodes.len() + head.removed.len() > initial;
+            let is_alive = |node| view.alive.contains(&node);
+
+            (has_grown || !view.entries.values().any(|entry| entry.may_need_bootstrap(head, is_alive))).then_some(())
+        };
+
+        self.catalog.wait_for(self.context.request_timeout(), is_ready).await.ok_or_else(|| {
+            let details = "a partition of the new cluster has had no leader yet; start all initial nodes, or remove \
+                           those that are lost";
+            self.membership.unavailable_or_failed(Problem::new(Cause::NotReady, details)).into()
+        })
+    }
+
     /// Reacts to a greeting, and returns the reply.
     pub(super) async fn handle_greeting(&self, sender: NodeId, other: &Introduction) -> Introduction {
         let names = parse_names(&other.locations.names);
         if let Some(requested) = other.plan.as_ref().filter(|_| other.intent == Intent::Create) {
             self.resolve_seeds(&requested.ring, &names).await;
+
+            // The reply must show any decision that this node has made before this point.
+            let until = self.context.now() + self.context.call_timeout();
+            lock(&self.state).note_rival_round(sender, until);
         }
 
         let objection = self.handle_introduction(sender, other).err();
@@ -272,19 +306,31 @@ impl Bootstrap {
         let greeting = own.encode_greeting();
 
         let reply = self.network.begin_call(self.context.poll_interval() * 2, node, greeting).await?;
-        let (reply, locations) = decode_extended::<Introduction, Locations>(&reply)
-            .map_err(|_| CallError::NoReply(NoReply::Dropped(node)))?;
-        Ok(Introduction { locations: locations.unwrap_or_default(), ..reply })
+        Introduction::decode_reply(&reply).ok_or(CallError::NoReply(NoReply::Dropped(node)))
     }
 
     fn introduction(&self) -> Introduction {
-        let identity = self.membership.identity();
+        let Traits { identity, directory, supported } = self.traits();
         let head = self.catalog.view().head.clone();
         let locations =
             Locations { names: format_names(&self.addresses.names()), moved_to: self.addresses.announcement() };
 
+        // The node has a head only when its genesis is durable.
         let state = lock(&self.state);
-        Introduction { identity, head, plan: state.plan().cloned(), intent: state.intent(), objection: None, locations }
+        let genesis = state.genesis().filter(|_| head.is_some()).map(encode);
+        let fields = GreetingFields { directory, supported, genesis };
+
+        let plan = state.plan().cloned();
+        Introduction { identity, head, plan, intent: state.intent(), objection: None, locations, fields }
+    }
+
+    fn traits(&self) -> Traits {
+        let membership = &self.membership;
+        Traits {
+            identity: membership.identity(),
+            directory: membership.directory(),
+            supported: self.catalog.supported(),
+        }
     }
 
     /// Reacts to another node's introduction. Returns why the two nodes cannot be in one cluster.
@@ -341,18 +387,18 @@ impl Bootstrap {
             }
         }
 
-        let reaction = lock(&self.state).react(sender, head, member, self.membership.identity(), has_seed);
+        let reaction = lock(&self.state).react(sender, head, member, self.traits(), has_seed);
         match reaction {
-            Reaction::Bootstrap(plan) => {
-                self.addresses.extend_names(names);
-                self.decide(Some(plan));
-            }
-            Reaction::Join => {
+            Reaction::Enter(Decision::Join) => {
                 if self.catalog.handle_introduction(head) {
                     self.addresses.extend_names(names);
                     self.addresses.extend(head.addresses());
-                    self.decide(None);
+                    self.decide(Decision::Join, None);
                 }
+            }
+            Reaction::Enter(decision) => {
+                self.addresses.extend_names(names);
+                self.decide(decision, None);
             }
             Reaction::Object(reason) => return Err(reason),
             Reaction::Refuse(reason) => {
@@ -385,19 +431,31 @@ impl Bootstrap {
         (state.stage(), state.plan().cloned())
     }
 
-    /// Calls [`State::decide`], and wakes [`run`](Bootstrap::run).
-    fn decide(&self, plan: Option<BootstrapPlan>) -> bool {
+    /// Calls [`State::decide`] unless the round of `create` is void, and wakes [`run`](Bootstrap::run).
+    fn decide(&self, decision: Decision, round: Option<Round>) -> bool {
         let mut state = lock(&self.state);
 
-        let is_other_plan = state.plan() != plan.as_ref();
-        let is_accepted = state.decide(plan);
-        if is_accepted && is_other_plan {
-            // These routes describe partitions that will never exist.
-            *self.local.routes() = Routes::default();
+        let is_accepted = round.is_none_or(|round| state.is_valid(round)) && state.decide(decision);
+        if is_accepted {
+            // The routes from this node's own plan describe replicas that will never exist.
+            *self.local.routes() = routes_of(state.first_catalog());
         }
 
         self.membership.request_refresh();
         is_accepted
+    }
+
+    /// Chooses the identity and the first manifest of a cluster to which all other nodes have agreed.
+    fn propose_genesis(&self, plan: BootstrapPlan, votes: &[Vote]) -> Decision {
+        let identity = ClusterId::from_nonce(self.context.environment().nonce());
+        let versions = votes.iter().fold(self.catalog.supported(), |versions, vote| versions.lowest(vote.supported));
+
+        let mut manifest = Manifest::new(identity, versions, self.catalog.configured());
+        manifest.controls.names = format_names(&self.addresses.names());
+        manifest.controls.names.retain(|node, _| plan.lists(*node));
+
+        let directories = votes.iter().map(|vote| (vote.node, vote.directory)).collect();
+        Decision::Bootstrap(Box::new(Genesis { plan, manifest, directories }))
     }
 
     /// Reserves this node for a call of `create`, and returns the plan with which it would take part.
@@ -417,7 +475,11 @@ impl Bootstrap {
     }
 
     /// Waits until all other nodes have agreed to a call of `create`.
-    async fn wait_for_agreement(&self, plan: &BootstrapPlan, names: &Names) -> Result<(), OperationError> {
+    async fn wait_for_agreement(
+        &self,
+        plan: &BootstrapPlan,
+        names: &Names,
+    ) -> Result<(Round, Vec<Vote>), OperationError> {
         let context = &self.context;
         let own = context.node_id();
         let mut backoff = context.backoff(context.request_timeout());
@@ -431,19 +493,30 @@ impl Bootstrap {
         }
 
         loop {
+            if lock(&self.state).has_cluster() {
+                return Err(Rejection::ClusterExists(own).into());
+            }
+
             // All nodes must agree in the same round, because an earlier reservation may have expired.
             self.reserve(&plan.ring).map_err(Rejection::Invalid)?;
-            let replies = join_all(others.iter().map(|node| self.send_greeting(node.id, &request))).await;
+            let round = lock(&self.state).begin_round(context.now());
+            let asked = others.iter().filter(|_| round.is_some());
+            let replies = join_all(asked.map(|node| self.send_greeting(node.id, &request))).await;
 
+            let mut votes = Vec::new();
             let mut obstacle = None;
             for (node, reply) in others.iter().zip(replies) {
                 match reply {
-                    Ok(reply) => check_agreement(own, plan, node.id, reply)?,
+                    Ok(reply) => votes.push(check_agreement(own, plan, node.id, reply)?),
                     Err(error) => obstacle = Some(self.conflicts.explain(node.id).unwrap_or_else(|| error.to_string())),
                 }
             }
 
-            let Some(obstacle) = obstacle else { return Ok(()) };
+            if let Some(round) = round.filter(|round| obstacle.is_none() && lock(&self.state).is_valid(*round)) {
+                return Ok((round, votes));
+            }
+
+            let obstacle = obstacle.unwrap_or_else(|| RIVAL_CALL.to_owned());
             if !backoff.pause_at_least(context.poll_interval() / 4).await {
                 let details = self.explain_timeout(plan, names, &obstacle);
                 return Err(self.membership.unavailable_or_failed(Problem::new(Cause::Unreachable, details)).into());
@@ -464,18 +537,22 @@ impl Bootstrap {
         }
     }
 
-    /// Asks the other initial nodes, and decides to bootstrap if all of them agree.
+    /// Asks the other initial nodes, and decides to bootstrap if all of them agree and this node has the lowest id.
     async fn collect_votes(&self, plan: BootstrapPlan) -> Result<(), String> {
         let own = self.context.node_id();
         let others = plan.ring.iter().map(|node| node.id).filter(|node| *node != own);
         let votes = join_all(others.map(|node| self.request_vote(node, &plan))).await;
 
-        votes.into_iter().collect::<Result<(), String>>()?;
-        self.decide(Some(plan));
+        let votes = votes.into_iter().collect::<Result<Vec<Vote>, String>>()?;
+        if let Some(lowest) = votes.iter().map(|vote| vote.node).min().filter(|lowest| *lowest < own) {
+            return Err(format!("node {lowest} has not created the cluster yet; see the log of that node"));
+        }
+
+        self.decide(self.propose_genesis(plan, &votes), None);
         Ok(())
     }
 
-    async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Result<(), String> {
+    async fn request_vote(&self, node: NodeId, plan: &BootstrapPlan) -> Result<Vote, String> {
         match self.greet(node).await {
             Ok(reply) => check_vote(self.context.node_id(), plan, self.membership.identity(), node, &reply),
             Err(_) => Err(self.conflicts.explain_handshake(node).unwrap_or_else(|| self.explain_absence(node))),
@@ -494,8 +571,10 @@ impl Bootstrap {
     /// Writes the first catalog and this node's initial partitions to the store.
     async fn bootstrap(&self, plan: BootstrapPlan) -> Result<(), String> {
         let sessions_max = self.context.config().sessions_max;
-        let catalog = plan.catalog(&self.config.initial_splits);
+        let catalog = lock(&self.state).first_catalog().expect("the node has decided to bootstrap");
+        let genesis = lock(&self.state).genesis().cloned();
         let head = catalog.head.clone();
+        let manifest = catalog.manifest.clone();
         let names = format_names(&self.addresses.names());
 
         let write = move |store: &BlockingStore| {
@@ -505,6 +584,10 @@ impl Bootstrap {
                     let head = catalog.head.clone();
                     transaction.bootstrap(catalog, sessions_max);
                     transaction.store_seen_head(&head, &names);
+
+                    if let Some(genesis) = &genesis {
+                        transaction.store_genesis(genesis);
+                    }
                 }
                 Ok(())
             })
@@ -512,6 +595,9 @@ impl Bootstrap {
         self.storage.unblock(write).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
         tracing::info!(nodes = plan.ring.len(), "bootstrapped a new cluster");
 
+        if let Some(manifest) = &manifest {
+            self.membership.set_identity(manifest);
+        }
         self.addresses.set_members(head.addresses().collect());
         self.catalog.handle_bootstrap(head);
         lock(&self.state).finish_bootstrap();
@@ -520,4 +606,12 @@ impl Bootstrap {
         self.greet_all(plan.ring.iter().map(|node| node.id).collect()).await;
         Ok(())
     }
+}
+
+fn routes_of(catalog: Option<Catalog>) -> Routes {
+    let mut routes = Routes::default();
+    for entry in catalog.into_iter().flat_map(|catalog| catalog.entries.into_values()) {
+        routes.learn(&entry.descriptor, &entry.members);
+    }
+    routes
 }

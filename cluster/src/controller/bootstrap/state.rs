@@ -1,6 +1,7 @@
 //! Decides whether a node bootstraps a cluster, joins one or stays out. This module performs no I/O.
 
-use crate::catalog::{BootstrapPlan, Head};
+use crate::catalog::{BootstrapPlan, Catalog, DirectoryId, Genesis, Head, Versions};
+use crate::codec::decode;
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::messages::{Intent, Introduction};
 use crate::identity::ClusterId;
@@ -15,8 +16,26 @@ pub(crate) struct History<'a> {
     pub(crate) is_store_new: bool,
     /// The catalog's head as the node has last seen it.
     pub(crate) head: Option<&'a Head>,
+    pub(crate) genesis: Option<Genesis>,
     /// If the store was lost, the nodes that the log lists as members.
     pub(crate) former_peers: Option<BTreeSet<NodeId>>,
+}
+
+/// What a node's handshakes and greetings show about it.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Traits {
+    pub(super) identity: Option<ClusterId>,
+    pub(super) directory: Option<DirectoryId>,
+    pub(super) supported: Versions,
+}
+
+/// How this node enters its cluster.
+#[derive(Debug)]
+pub(super) enum Decision {
+    Bootstrap(Box<Genesis>),
+    /// An earlier release has created the cluster from this plan, without a genesis.
+    BootstrapOld(BootstrapPlan),
+    Join,
 }
 
 /// How far a node has come in entering its cluster.
@@ -26,16 +45,25 @@ pub(super) struct State {
     stage: Stage,
     /// The plan that this node proposes while it waits, and afterwards the plan of its cluster, if it knows that.
     plan: Option<BootstrapPlan>,
+    genesis: Option<Genesis>,
     /// Whether the store was new at startup, and the settings allow a bootstrap.
     may_bootstrap: bool,
     /// Whether the store was new at startup, and its data must become that of a new cluster.
     adopts_data: bool,
     /// The nodes of the last `create` that this node has agreed to, and until when it rejects any other list.
     reservation: Option<(BTreeSet<NodeId>, Duration)>,
+    /// The number of rounds of `create` that other nodes have asked this node to agree to.
+    rival_rounds: u64,
+    /// Until then, this node's own calls of `create` give way to the call of a node with a lower id.
+    gives_way_until: Duration,
     former_peers: Option<BTreeSet<NodeId>>,
     /// The other initial nodes that have greeted this node.
     candidates: BTreeSet<NodeId>,
 }
+
+/// One attempt of `create` to get the agreement of all nodes.
+#[derive(Clone, Copy)]
+pub(super) struct Round(u64);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -49,9 +77,7 @@ pub(super) enum Stage {
 /// What a node that has not seen a catalog does about the greeting of a member.
 #[derive(Debug)]
 pub(super) enum Reaction {
-    /// The cluster was created from this node's own plan, and expects its initial replicas.
-    Bootstrap(BootstrapPlan),
-    Join,
+    Enter(Decision),
     /// The node keeps waiting for another cluster, for this reason.
     Object(String),
     /// The node needs a restart with other settings, for this reason.
@@ -86,9 +112,12 @@ impl State {
             config,
             stage: if waits { Stage::Waiting } else { Stage::Following },
             plan,
+            genesis: history.genesis,
             may_bootstrap,
             adopts_data,
             reservation: None,
+            rival_rounds: 0,
+            gives_way_until: Duration::ZERO,
             former_peers: history.former_peers,
             candidates: BTreeSet::new(),
         }
@@ -104,6 +133,20 @@ impl State {
 
     pub(super) const fn plan(&self) -> Option<&BootstrapPlan> {
         self.plan.as_ref()
+    }
+
+    pub(super) const fn genesis(&self) -> Option<&Genesis> {
+        self.genesis.as_ref()
+    }
+
+    /// The catalog that this node has decided to bootstrap.
+    pub(super) fn first_catalog(&self) -> Option<Catalog> {
+        let splits = &self.config.initial_splits;
+
+        match &self.genesis {
+            Some(genesis) => Some(genesis.catalog(splits)),
+            None => self.plan.as_ref().map(|plan| plan.catalog(splits)),
+        }
     }
 
     pub(super) fn has_cluster(&self) -> bool {
@@ -143,14 +186,17 @@ impl State {
         self.candidates.insert(node)
     }
 
-    /// Decides to bootstrap `plan`, or to join if there is no plan. Returns false if the node has already decided.
-    pub(super) fn decide(&mut self, plan: Option<BootstrapPlan>) -> bool {
+    /// Returns false if the node has already decided.
+    pub(super) fn decide(&mut self, decision: Decision) -> bool {
         if self.stage != Stage::Waiting {
             return false;
         }
 
-        self.stage = if plan.is_some() { Stage::Bootstrapping } else { Stage::Following };
-        self.plan = plan;
+        (self.stage, self.plan, self.genesis) = match decision {
+            Decision::Bootstrap(genesis) => (Stage::Bootstrapping, Some(genesis.plan.clone()), Some(*genesis)),
+            Decision::BootstrapOld(plan) => (Stage::Bootstrapping, Some(plan), None),
+            Decision::Join => (Stage::Following, None, None),
+        };
         true
     }
 
@@ -158,14 +204,14 @@ impl State {
         self.stage = Stage::Following;
     }
 
-    /// `head` is that of the sender's catalog, and `identity` is that of this node. `has_seed` is whether that
+    /// `head` is that of the sender's catalog, and `traits` are those of this node. `has_seed` is whether that
     /// catalog has a node at an address in the setting `join`.
     pub(super) fn react(
         &self,
         sender: NodeId,
         head: &Head,
         member: &Introduction,
-        identity: Option<ClusterId>,
+        traits: Traits,
         has_seed: bool,
     ) -> Reaction {
         let own = self.own;
@@ -173,7 +219,7 @@ impl State {
             return Reaction::Object(objection);
         }
 
-        let has_same_identity = identity.is_some() && member.identity == identity;
+        let has_same_identity = traits.identity.is_some() && member.identity == traits.identity;
         if !has_same_identity && !has_seed && !self.expects(sender, head) {
             return Reaction::Object(format!(
                 "the cluster of node {sender} has none of the nodes that the settings of node {own} name; correct \
@@ -181,29 +227,61 @@ impl State {
             ));
         }
 
-        // A cluster gets its identity only when no partition depends on the bootstrap of an absent node.
-        if self.stage != Stage::Waiting || !self.may_bootstrap || member.identity.is_some() {
-            return Reaction::Join;
+        if self.stage != Stage::Waiting || !self.may_bootstrap {
+            return Reaction::Enter(Decision::Join);
         }
 
+        match member.fields.genesis.as_deref().map(decode) {
+            Some(Ok(genesis)) => self.react_to_genesis(sender, head, genesis, traits),
+            Some(Err(error)) => Reaction::Object(error.to_string()),
+            None if member.identity.is_some() => Reaction::Enter(Decision::Join),
+            None => self.react_to_old_cluster(sender, head, member),
+        }
+    }
+
+    fn react_to_genesis(&self, sender: NodeId, head: &Head, genesis: Genesis, traits: Traits) -> Reaction {
+        let own = self.own;
+
+        // With another directory or a labelled one, the node may have created its replicas before, and lost their data.
+        let has_agreed = traits.directory.is_some_and(|directory| genesis.directories.contains(&(own, directory)));
+        if !has_agreed || traits.identity.is_some() || head.removed.contains(&own) {
+            return Reaction::Enter(Decision::Join);
+        }
+
+        let ours = BootstrapPlan::new(&self.config, &genesis.plan.ring);
+        match ours.difference(own, &genesis.plan, sender) {
+            Some(difference) => self.refuse(&difference),
+            None if !traits.supported.covers(genesis.manifest.versions) => {
+                self.refuse("application_version was lowered")
+            }
+            None => Reaction::Enter(Decision::Bootstrap(Box::new(genesis))),
+        }
+    }
+
+    /// A cluster without a genesis gets its identity only when no partition depends on the bootstrap of an absent node.
+    fn react_to_old_cluster(&self, sender: NodeId, head: &Head, member: &Introduction) -> Reaction {
+        let own = self.own;
         let theirs = member.plan.as_ref().filter(|theirs| theirs.lists(own));
         let nodes = match theirs {
             _ if !self.config.is_join_only() => &self.config.initial_nodes,
             Some(theirs) => &theirs.ring,
-            None => return Reaction::Join,
+            None => return Reaction::Enter(Decision::Join),
         };
         let ours = BootstrapPlan::new(&self.config, nodes);
         if ours.is_origin_of(head) {
-            return Reaction::Bootstrap(ours);
+            return Reaction::Enter(Decision::BootstrapOld(ours));
         }
 
-        // Some partitions may depend on this node's initial replicas, so it must not join without them.
         match theirs.and_then(|theirs| ours.difference(own, theirs, sender)) {
-            Some(difference) => Reaction::Refuse(format!(
-                "{difference}; restart node {own} with the settings that have created the cluster"
-            )),
-            None => Reaction::Join,
+            Some(difference) => self.refuse(&difference),
+            None => Reaction::Enter(Decision::Join),
         }
+    }
+
+    /// Some partitions may depend on this node's initial replicas, so it must not join without them.
+    fn refuse(&self, difference: &str) -> Reaction {
+        let own = self.own;
+        Reaction::Refuse(format!("{difference}; restart node {own} with the settings that have created the cluster"))
     }
 
     /// Whether this node's log or `initial_nodes` name a node of the sender's cluster.
@@ -239,6 +317,26 @@ impl State {
         }
     }
 
+    /// Voids this node's own round of `create`, if any, before it replies to the round of `caller`. Each of two rounds
+    /// needs the reply of the other caller, so at most one of them can end with a decision.
+    pub(super) fn note_rival_round(&mut self, caller: NodeId, until: Duration) {
+        self.rival_rounds += 1;
+
+        // The rounds could otherwise keep voiding each other.
+        if caller < self.own {
+            self.gives_way_until = until;
+        }
+    }
+
+    /// Starts a round of `create`, unless this node gives way to another caller.
+    pub(super) fn begin_round(&self, now: Duration) -> Option<Round> {
+        (now >= self.gives_way_until).then_some(Round(self.rival_rounds))
+    }
+
+    pub(super) const fn is_valid(&self, round: Round) -> bool {
+        round.0 == self.rival_rounds
+    }
+
     /// Keeps two calls of `create` with different lists from both counting on this node.
     pub(super) fn reserve(&mut self, nodes: &[NodeSpec], now: Duration, length: Duration) -> Result<(), String> {
         let own = self.own;
@@ -261,7 +359,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::fixtures::{config, head, ids, specs};
+    use crate::controller::fixtures::{config, head, ids, manifest, specs, versions};
 
     fn joining(nodes: &[u16]) -> ClusterConfig {
         ClusterConfig::join(specs(nodes).iter().map(|node| node.address))
@@ -273,12 +371,20 @@ mod tests {
     }
 
     fn empty(own: u64, config: ClusterConfig) -> State {
-        State::new(NodeId(own), Arc::new(config), History { is_store_new: true, head: None, former_peers: None })
+        State::new(
+            NodeId(own),
+            Arc::new(config),
+            History { is_store_new: true, head: None, genesis: None, former_peers: None },
+        )
     }
 
     fn lost(own: u64, config: ClusterConfig) -> State {
         let former_peers = Some(ids(&[1, 2, 3]).into_iter().collect());
-        State::new(NodeId(own), Arc::new(config), History { is_store_new: true, head: None, former_peers })
+        State::new(
+            NodeId(own),
+            Arc::new(config),
+            History { is_store_new: true, head: None, genesis: None, former_peers },
+        )
     }
 
     #[test]
@@ -313,7 +419,32 @@ mod tests {
         for (name, state, identity, expected) in cases {
             let member = Introduction { identity: ClusterId::new(identity), plan: plan.clone(), ..Default::default() };
             let has_seed = unlisted(&state, &[1, 2, 3]).len() < state.config.join.len();
-            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, None, has_seed);
+            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, Traits::default(), has_seed);
+            assert!(format!("{reaction:?}").trim_start_matches("Enter(").starts_with(expected), "{name}: {reaction:?}");
+        }
+    }
+
+    #[test]
+    fn only_the_directory_that_has_agreed_follows_a_genesis() {
+        let cluster = config(&[1, 2, 3]);
+        let plan = BootstrapPlan::new(&cluster, &cluster.initial_nodes);
+        let genesis = Genesis { plan, manifest: manifest(7, 4), directories: vec![(NodeId(2), [2; 16])] };
+
+        let mut member = Introduction { identity: ClusterId::new(7), ..Introduction::default() };
+        member.fields.genesis = Some(crate::codec::encode(&genesis));
+
+        let cases = [
+            ("initial node", empty(2, cluster.clone()), 2, 4, "Enter(Bootstrap("),
+            ("listed by create", empty(2, joining(&[1])), 2, 4, "Enter(Bootstrap("),
+            ("emptied", empty(2, cluster.clone()), 9, 4, "Enter(Join"),
+            ("lost store", lost(2, cluster.clone()), 2, 4, "Enter(Join"),
+            ("older version", empty(2, cluster.clone()), 2, 3, "Refuse"),
+            ("other settings", empty(2, ClusterConfig { replicas: 2, ..cluster }), 2, 4, "Refuse"),
+        ];
+
+        for (name, state, directory, format, expected) in cases {
+            let traits = Traits { identity: None, directory: Some([directory; 16]), supported: versions(format) };
+            let reaction = state.react(NodeId(1), &head(&[1, 2, 3]), &member, traits, true);
             assert!(format!("{reaction:?}").starts_with(expected), "{name}: {reaction:?}");
         }
     }
@@ -321,7 +452,7 @@ mod tests {
     #[test]
     fn create_needs_a_new_node_and_all_of_its_addresses() {
         let mut contacted = empty(1, joining(&[2]));
-        contacted.decide(None);
+        contacted.decide(Decision::Join);
 
         let cases = [
             ("valid", empty(1, joining(&[2])), true),
@@ -351,7 +482,7 @@ mod tests {
             let mut state = empty(1, joining(&[1]));
             state.reserve(&specs(&[1, 2]), Duration::ZERO, length).unwrap();
             if has_decided {
-                state.decide(None);
+                state.decide(Decision::Join);
             }
 
             let result = state.reserve(&specs(&nodes), Duration::from_secs(seconds), length);

@@ -21,7 +21,7 @@ use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{ControlError, CreateGroupError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_node::{Configuration, GroupConfig, GroupId, Node, ReadMode, ReplicaId};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// The number of poll intervals for which a node waits to apply a split itself, before it joins the child with an empty
@@ -31,7 +31,7 @@ const JOIN_AFTER: u32 = 8;
 const UNLISTED_AFTER: u32 = 40;
 /// The number of poll intervals in which a leader finds the position of a reopened replica.
 const PROBED_AFTER: u32 = 8;
-/// How long the parent's leader campaigns for the child. After that, the election timeouts take over.
+/// How long the preferred leader of a new group repeats its campaign. After that, the election timeouts take over.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two restarts doubles at most this many times.
 const RESTART_BACKOFF_MAX: u32 = 6;
@@ -46,6 +46,9 @@ pub(in crate::controller) struct Replicas {
     leader: GroupLeader,
     /// `None` on a node without a catalog.
     cluster: Option<Reporting>,
+    /// When the repeated campaigns for the groups of a new cluster end. They share one deadline, because each of them
+    /// delays the creation of further replicas.
+    first_campaigns_end: OnceLock<Duration>,
 }
 
 /// What a node needs to compare its replicas with the catalog, and to report the differences.
@@ -81,6 +84,7 @@ impl Replicas {
             auditor: Arc::clone(auditor),
             leader,
             cluster,
+            first_campaigns_end: OnceLock::new(),
         }
     }
 
@@ -261,25 +265,36 @@ impl Replicas {
 
         local.activities().note_adopted(group);
         if let Some(parent) = led_parent {
-            self.campaign(parent, group).await;
+            self.campaign(Some(parent), group, CAMPAIGN_TIMEOUT).await;
             // A follower learns of a commit only after it has acknowledged the entry, so the slowest follower may not
             // know yet.
             self.announce_commit(parent);
+        } else if is_preferred && self.is_initial(group) {
+            let now = self.context.now();
+            let end = self.first_campaigns_end.get_or_init(|| now + CAMPAIGN_TIMEOUT);
+            self.campaign(None, group, end.saturating_sub(now)).await;
         }
         Work::Pending
     }
 
-    /// The preferred leader campaigns when it is created, but the other members may not have applied the split by then.
-    async fn campaign(&self, parent: GroupId, child: GroupId) {
-        let handle = self.node.group(child);
-        let mut backoff = self.context.backoff(CAMPAIGN_TIMEOUT);
+    /// Whether a group comes from the bootstrap of a `Cluster`.
+    fn is_initial(&self, group: GroupId) -> bool {
+        let has_first_generation = self.local.hosted(group).is_some_and(|own| own.record.descriptor.generation == 1);
+        self.cluster.is_some() && (group == CATALOG || has_first_generation)
+    }
+
+    /// The preferred leader campaigns when it is created, but the other members may not have applied the split, or
+    /// have bootstrapped, by then.
+    async fn campaign(&self, parent: Option<GroupId>, group: GroupId, timeout: Duration) {
+        let handle = self.node.group(group);
+        let mut backoff = self.context.backoff(timeout);
 
         while backoff.pause().await {
             match handle.status().await.map(|status| (status.role, status.term <= INITIAL_POSITION.term)) {
                 // A repeated campaign may have replaced an election that had just started, so a pre-vote can be in a
                 // later term.
                 Ok((RoleName::PreCandidate, _) | (RoleName::Follower, true)) => {
-                    self.announce_commit(parent);
+                    parent.into_iter().for_each(|parent| self.announce_commit(parent));
                     let _ = handle.campaign().await;
                 }
                 Ok((RoleName::Candidate, _)) | Err(Unavailable::Overloaded(_)) => {}

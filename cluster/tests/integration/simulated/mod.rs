@@ -122,6 +122,7 @@ impl Simulation {
             resolver: None,
             listen: self.network.borrow().addresses.get(&id).copied(),
             names: NameCache::simulated(look_up),
+            nonce: boot,
         };
         let mut prepared = PreparedCluster::new(setup, config.clone(), store.clone()).unwrap();
         if self.has_format_3 {
@@ -241,6 +242,10 @@ impl Simulation {
     pub(crate) fn host_stall(&self, duration: Duration) -> Box<dyn Fn() + Send> {
         let clock = Arc::clone(&self.clock);
         Box::new(move || clock.advance(duration))
+    }
+
+    pub(crate) fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        self.clock.sleep(duration)
     }
 
     pub(crate) fn run_for(&self, duration: Duration) {

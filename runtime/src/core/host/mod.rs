@@ -33,6 +33,8 @@ impl Host {
     pub(super) fn new(cx: Context, wal: Wal, recovered: &Recovered) -> Host {
         let mut links = Links::new(&cx.config, &recovered.peers, recovered.first_log_end);
         links.affiliation = cx.machines.apply_threads().and_then(|threads| threads.store()?.store.affiliation());
+        links.affiliation.iter().for_each(|affiliation| affiliation.set_directory(cx.config.store));
+
         Host {
             replicas: Replicas::new(recovered.groups.len(), cx.config.boot),
             log: Log::new(wal, cx.now),

@@ -77,6 +77,7 @@ impl SimNode {
             resolver: None,
             listen: None,
             names: name_cache(self.id),
+            nonce: self.store.0 as u64 ^ self.id.0,
         };
         match PreparedCluster::new(
             setup,
