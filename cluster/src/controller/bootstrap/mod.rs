@@ -32,6 +32,7 @@ use crate::problem::Problem;
 use crate::router::{Membership, MembershipTracker, Network, NodeViews};
 use crate::routes::Routes;
 use crate::startup::explain_lone_creator;
+use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, Cause, NoReply};
 use raftyard_node::settings::HostPort;
@@ -295,6 +296,9 @@ impl Bootstrap {
 
     async fn greet(&self, node: NodeId) -> Result<Introduction, CallError> {
         let reply = self.send_greeting(node, &self.introduction()).await?;
+
+        // The first requests of a new cluster would otherwise avoid a node that has started since its last ping.
+        self.network.reach().note_ping(node, &Ok(Bytes::new()));
 
         if self.handle_introduction(node, &reply).is_ok() && reply.objection.is_some() {
             self.conflicts.set_objection(node, reply.objection.clone().map(Objection::from));
