@@ -152,16 +152,19 @@ fn an_initial_node_that_has_missed_the_bootstrap_repeats_it_with_any_other_initi
 #[test]
 fn an_emptied_initial_node_does_not_bootstrap_again() {
     let simulation = Simulation::default();
-    let (config, nodes, stores) = create_without_the_last_bootstrap(&simulation);
 
     // Node 2 never meets the directory of node 3, so its transport accepts any other directory.
+    simulation.cut_link(2, 3);
+    let (config, nodes, stores) = create_without_the_last_bootstrap(&simulation);
     simulation.kill(2);
+
     let third = simulation.open(3, &config, &stores[2]);
     third.propose_exactly_once("z", "x").wait_on(&simulation).unwrap();
     drop(nodes);
     [1, 3].into_iter().for_each(|id| simulation.kill(id));
 
     simulation.erase_disk(3);
+    simulation.restore_links();
     let _second = simulation.open(2, &config, &stores[1]);
     let emptied = simulation.open(3, &config, &MemoryStore::default());
     assert!(emptied.read("z", "").wait_on(&simulation).is_err());

@@ -215,6 +215,10 @@ impl Simulation {
         network.disconnect(one);
     }
 
+    pub(crate) fn restore_links(&self) {
+        self.network.borrow_mut().cut_links.clear();
+    }
+
     /// Suspends a node, starting now. Its connections stay open.
     pub(crate) fn stall(&self, id: u64, duration: Duration) {
         self.processes.borrow_mut().get_mut(&id).unwrap().stalled_until = self.clock.instant().after(duration);
