@@ -110,8 +110,8 @@ impl Address {
         self.port
     }
 
-    /// Returns the default of [`BeaconConfig::listen`](crate::BeaconConfig::listen). A name is resolved only at startup,
-    /// so the result is loopback for a name.
+    /// Returns the default of [`BeaconConfig::listen`](crate::BeaconConfig::listen). A name is resolved only at
+    /// startup, so the result is loopback for a name.
     pub(crate) fn listen(&self) -> SocketAddr {
         SocketAddr::new(self.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port)
     }

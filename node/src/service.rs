@@ -59,8 +59,8 @@ impl Node {
         (self.service.as_deref()? as &dyn Any).downcast_ref()
     }
 
-    /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
-    /// simulator and the background tasks of `raftyard-cluster` use it.
+    /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no
+    /// address. The simulator and the background tasks of `raftyard-cluster` use it.
     #[doc(hidden)]
     #[must_use]
     pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {

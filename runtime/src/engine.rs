@@ -185,8 +185,8 @@ pub trait Engine: Send {
     /// Deletes all data that the engine has stored, because this node's replica is being removed permanently. See
     /// [`StateMachine::destroy`].
     ///
-    /// The default deletes nothing, which suits an in-memory engine. While a removed replica's data remains, the node creates
-    /// no replica with that group id.
+    /// The default deletes nothing, which suits an in-memory engine. While a removed replica's data remains, the node
+    /// creates no replica with that group id.
     ///
     /// # Errors
     /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.

@@ -67,8 +67,8 @@ pub struct Session {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SessionError {
     /// The state machine has either evicted this session to make space for newer sessions, lost it in a restore, or
-    /// already applied a later command from this session. This attempt did not apply the command, but an earlier attempt
-    /// may have. Open a new session.
+    /// already applied a later command from this session. This attempt did not apply the command, but an earlier
+    /// attempt may have. Open a new session.
     #[error("the session has expired, so the state machine no longer has its last response; open a new session")]
     Expired,
     /// The response did not come from [`Sessions::apply`]. Either the state machine has no session table, or it did not
@@ -92,9 +92,10 @@ impl Session {
     /// # Errors
     /// Returns an error if `response` is not the response to a successful `open` command.
     pub fn opened(response: &Bytes) -> Result<Session, SessionError> {
-        // An id is a log index, so a group that has lost entries can issue it to a second client. The table accepts any rising
-        // numbers. With a random start, the two clients share no number, so neither client's command counts as a retry of the
-        // other's. The client with the lower numbers finds its session expired. The top bit leaves space to count.
+        // An id is a log index, so a group that has lost entries can issue it to a second client. The table accepts any
+        // rising numbers. With a random start, the two clients share no number, so neither client's command counts as a
+        // retry of the other's. The client with the lower numbers finds its session expired. The top bit leaves space
+        // to count.
         Session::opened_after(response, RandomState::new().hash_one(response) >> 1)
     }
 

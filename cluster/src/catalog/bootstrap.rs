@@ -40,7 +40,8 @@ pub(crate) struct BootstrapPlan {
 /// The random id of a node's log directory.
 pub(crate) type DirectoryId = [u8; 16];
 
-/// The decision to create a cluster, which one initial node makes for all. Each initial node stores it and passes it on.
+/// The decision to create a cluster, which one initial node makes for all. Each initial node stores it and passes it
+/// on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Genesis {
     pub(crate) plan: BootstrapPlan,

@@ -1,7 +1,7 @@
 //! The part of the catalog that has the cluster's identity, its versions and its shared settings.
 //!
-//! A new cluster has a manifest in its first catalog. In the cluster of an earlier release or of a recovery, the catalog's
-//! leader proposes the manifest, and no node serves a request before that.
+//! A new cluster has a manifest in its first catalog. In the cluster of an earlier release or of a recovery, the
+//! catalog's leader proposes the manifest, and no node serves a request before that.
 
 use super::{Claim, Entry, Head, Restore};
 use crate::catalog::controls::{Boundaries, Controls, RUNS_MAX};

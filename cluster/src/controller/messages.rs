@@ -1,8 +1,8 @@
 //! The calls between the controllers of two nodes. The order of all fields and variants is part of the wire format.
 //!
 //! To give a call or a reply a new field, add it to the message's [`Tagged`] struct, or append such a struct. In a call
-//! that release 0.1.5 knows, [`CallPadding`] must precede that struct. A reply needs no padding. A poll needs none either,
-//! because its struct belongs at the end of [`Presence::with_extensions`].
+//! that release 0.1.5 knows, [`CallPadding`] must precede that struct. A reply needs no padding. A poll needs none
+//! either, because its struct belongs at the end of [`Presence::with_extensions`].
 
 use crate::addresses::names::NameTexts;
 use crate::catalog::{BootstrapPlan, DirectoryId, Entry, Head, Manifest, Versions};

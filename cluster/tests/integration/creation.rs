@@ -117,7 +117,8 @@ fn the_first_catalog_has_the_newest_format_and_a_new_identity() {
     }
 }
 
-/// Creates a cluster in which node 3 alone hosts the key `z`. That node stops after its reply, and before it bootstraps.
+/// Creates a cluster in which node 3 alone hosts the key `z`. That node stops after its reply, and before it
+/// bootstraps.
 fn create_without_the_last_bootstrap(simulation: &Simulation) -> (ClusterConfig, Vec<Cluster>, Vec<MemoryStore>) {
     let mut config = config_without_redundancy();
     config.join = config.initial_nodes.drain(..).map(|node| node.address).collect();

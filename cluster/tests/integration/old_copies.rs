@@ -1,6 +1,7 @@
 //! A node returns with a copy of its directories from a time when it was the only voter.
 //!
-//! Most of these nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot resolve.
+//! Most of these nodes have sockets, because only such nodes dial addresses and reject the nodes that they cannot
+//! resolve.
 
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, explains, identity, replicas_on, settled};

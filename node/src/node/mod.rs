@@ -312,9 +312,9 @@ impl Node {
     /// receive the data as a snapshot.
     ///
     /// # Errors
-    /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position or is in
-    /// memory, the error is [`Machine`](crate::errors::CreateGroupError::Machine). If it reports other members, the error is
-    /// [`OtherHistory`](crate::errors::CreateGroupError::OtherHistory). In both cases, nothing is changed.
+    /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position or is
+    /// in memory, the error is [`Machine`](crate::errors::CreateGroupError::Machine). If it reports other members, the
+    /// error is [`OtherHistory`](crate::errors::CreateGroupError::OtherHistory). In both cases, nothing is changed.
     pub fn adopt_group(&self, config: GroupConfig, position: LogPosition) -> CreateGroup {
         let mailbox = self.router.mailbox_of(config.group);
         send_request(mailbox, |reply| Request::AdoptGroup { config: Box::new(config), position, reply })

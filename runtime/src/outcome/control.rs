@@ -113,7 +113,8 @@ pub enum ControlError {
     /// not support snapshots.
     #[error("the state machine returned no snapshot")]
     NoSnapshot,
-    /// An export did not reach a leader with a majority within `snapshot_timeout`, so the replica may lack acknowledged writes.
+    /// An export did not reach a leader with a majority within `snapshot_timeout`, so the replica may lack acknowledged
+    /// writes.
     #[error(
         "the export could lack acknowledged writes, because this replica reached no leader with a majority; try again, \
          or call force_membership first if the majority is permanently lost"

@@ -172,8 +172,8 @@ impl Machine {
         Ok(Machine::Engine(cell, None))
     }
 
-    /// Like [`open`](Machine::open), for a group whose replica this node has removed. Data that the removal has left behind may
-    /// belong to an earlier group with the same id, so it must be deleted before a new replica starts.
+    /// Like [`open`](Machine::open), for a group whose replica this node has removed. Data that the removal has left
+    /// behind may belong to an earlier group with the same id, so it must be deleted before a new replica starts.
     pub(super) fn open_after_removal(
         machines: &dyn StateMachineFactory,
         group: GroupId,

@@ -58,8 +58,8 @@ impl Export {
         self.row == row && (self.restarted || self.source.is_none())
     }
 
-    /// Returns the index that the snapshot must include, once it is known. The index is that of a linearizable read, so it
-    /// covers every write that was acknowledged before the export started.
+    /// Returns the index that the snapshot must include, once it is known. The index is that of a linearizable read, so
+    /// it covers every write that was acknowledged before the export started.
     fn target(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) -> Option<LogIndex> {
         self.target = match self.target {
             Target::Index(index) => return Some(index),

@@ -54,7 +54,8 @@ impl NodeTls {
     /// must be valid for both server and client authentication. Every pair of nodes must trust at least one common CA.
     ///
     /// # Errors
-    /// Returns an error of the kind [`InvalidData`](io::ErrorKind::InvalidData), whose message names the unusable input.
+    /// Returns an error of the kind [`InvalidData`](io::ErrorKind::InvalidData), whose message names the unusable
+    /// input.
     pub fn new(authorities: &[u8], certificate: &[u8], key: &[u8]) -> io::Result<NodeTls> {
         let shared = Shared { configs: Configs::new(authorities, certificate, key)?, owner: None };
         Ok(NodeTls { mode: TlsMode::Require, shared: Arc::new(Mutex::new(shared)) })
