@@ -79,8 +79,9 @@ impl Network {
     }
 
     /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run
-    /// a foreign store whose groups have the same ids. A majority can give a cluster its identity, but the cluster gets
-    /// the newest format only when all of its nodes have accepted its catalog.
+    /// a foreign store whose groups have the same ids. That is impossible in the newest format: all initial nodes of a
+    /// new cluster have agreed to its genesis, and an older cluster gets that format only when all of its nodes have
+    /// accepted its catalog.
     pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
         self.local.has_checked_commands()
             || node == self.local.node_id()

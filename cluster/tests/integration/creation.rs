@@ -151,6 +151,21 @@ fn an_initial_node_that_has_missed_the_bootstrap_repeats_it_with_any_other_initi
 }
 
 #[test]
+fn an_initial_node_that_has_missed_the_bootstrap_repeats_it_although_its_settings_now_name_the_cluster() {
+    for uses_join in [true, false] {
+        let simulation = Simulation::default();
+        let (config, nodes, stores) = create_without_the_last_bootstrap(&simulation);
+
+        let mut config = if uses_join { config } else { config_without_redundancy() };
+        config.identity = nodes[0].status().wait_on(&simulation).unwrap().identity;
+        assert!(config.identity.is_some());
+
+        let _third = simulation.open(3, &config, &stores[2]);
+        assert_eq!(nodes[0].propose_exactly_once("z", "x").wait_on(&simulation).unwrap(), "x");
+    }
+}
+
+#[test]
 fn an_emptied_initial_node_does_not_bootstrap_again() {
     let simulation = Simulation::default();
 

@@ -46,8 +46,8 @@ pub(super) struct State {
     /// The plan that this node proposes while it waits, and afterwards the plan of its cluster, if it knows that.
     plan: Option<BootstrapPlan>,
     genesis: Option<Genesis>,
-    /// Whether the store was new at startup, and the settings allow a bootstrap.
-    may_bootstrap: bool,
+    /// Whether the store and the log were unused at startup.
+    is_new: bool,
     /// Whether the store was new at startup, and its data must become that of a new cluster.
     adopts_data: bool,
     /// The nodes of the last `create` that this node has agreed to, and until when it rejects any other list.
@@ -87,19 +87,21 @@ pub(super) enum Reaction {
 impl State {
     pub(super) fn new(own: NodeId, config: Arc<ClusterConfig>, history: History<'_>) -> State {
         let is_new = history.is_store_new && history.former_peers.is_none();
-        let may_bootstrap = is_new && config.may_create();
         let adopts_data = is_new && config.adopt_data;
 
         let configured = (!config.is_join_only()).then(|| BootstrapPlan::new(&config, &config.initial_nodes));
+        // A new initial node may have agreed to a genesis before its settings ruled out the creation of a cluster.
+        let is_new_initial_node = is_new && configured.as_ref().is_some_and(|plan| plan.lists(own));
+
         let plan = match history.head {
-            None => configured.filter(|plan| may_bootstrap && plan.lists(own)),
+            None => configured.filter(|_| is_new_initial_node && config.may_create()),
             Some(head) => {
                 let listed: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
                 let plan = configured.unwrap_or_else(|| BootstrapPlan::new(&config, &listed));
                 plan.is_origin_of(head).then_some(plan)
             }
         };
-        let waits = history.head.is_none() && (plan.is_some() || config.is_join_only());
+        let waits = history.head.is_none() && (is_new_initial_node || config.is_join_only());
 
         // A member no longer needs the list of splits, which may be long.
         let config = match history.head {
@@ -113,7 +115,7 @@ impl State {
             stage: if waits { Stage::Waiting } else { Stage::Following },
             plan,
             genesis: history.genesis,
-            may_bootstrap,
+            is_new,
             adopts_data,
             reservation: None,
             rival_rounds: 0,
@@ -227,14 +229,14 @@ impl State {
             ));
         }
 
-        if self.stage != Stage::Waiting || !self.may_bootstrap {
+        if self.stage != Stage::Waiting || !self.is_new {
             return Reaction::Enter(Decision::Join);
         }
 
         match member.fields.genesis.as_deref().map(decode) {
             Some(Ok(genesis)) => self.react_to_genesis(sender, head, genesis, traits),
             Some(Err(error)) => Reaction::Object(error.to_string()),
-            None if member.identity.is_some() => Reaction::Enter(Decision::Join),
+            None if member.identity.is_some() || !self.config.may_create() => Reaction::Enter(Decision::Join),
             None => self.react_to_old_cluster(sender, head, member),
         }
     }
@@ -242,9 +244,10 @@ impl State {
     fn react_to_genesis(&self, sender: NodeId, head: &Head, genesis: Genesis, traits: Traits) -> Reaction {
         let own = self.own;
 
-        // With another directory or a labelled one, the node may have created its replicas before, and lost their data.
+        // With another directory, the node may have created its replicas before, and lost their data.
         let has_agreed = traits.directory.is_some_and(|directory| genesis.directories.contains(&(own, directory)));
-        if !has_agreed || traits.identity.is_some() || head.removed.contains(&own) {
+        let is_foreign = traits.identity.is_some_and(|identity| identity != genesis.manifest.identity);
+        if !has_agreed || is_foreign || head.removed.contains(&own) {
             return Reaction::Enter(Decision::Join);
         }
 
@@ -296,7 +299,7 @@ impl State {
     /// the setting `join` that lead to none of them.
     pub(super) fn check_create(&self, nodes: &[NodeSpec], unlisted: &[HostPort]) -> Result<(), String> {
         let own = self.own;
-        if !self.config.is_join_only() || !self.may_bootstrap {
+        if !self.config.is_join_only() || !self.is_new || !self.config.may_create() {
             return Err(format!(
                 "node {own} takes no part in create; start it with ClusterConfig::join, may_bootstrap, and no identity"
             ));
