@@ -47,12 +47,15 @@ impl Store for Local {
         })
     }
 
-    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
+    fn reason_to_start_closed(&self, group: GroupId, logged: &Configuration) -> Option<&'static str> {
         if self.is_suspended() {
             return Some(SUSPENDED);
         }
 
-        let is_only_voter = has_only_voter(&self.hosted(group)?.record.members.configuration, self.own);
+        // Either the store or the log may be ahead.
+        let stored = &self.hosted(group)?.record.members.configuration;
+        let is_only_voter = has_only_voter(stored, self.own) || has_only_voter(logged, self.own);
+
         (is_only_voter && self.had_peers).then_some(
             "the replica is its partition's only voter and may be an old copy, so it stays closed until the catalog \
              has confirmed its members",

@@ -4,7 +4,7 @@
 //! resolve.
 
 use crate::simulated::{Driver, Simulation, WaitOn};
-use crate::{config, explains, identity, replicas_on, settled};
+use crate::{config, explains, identity, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, OpenError};
 use raftyard_node::errors::Cause;
@@ -238,6 +238,35 @@ fn an_old_copy_does_not_serve_a_partition_of_which_it_was_the_only_voter() {
     let _peers = [2, 3].map(|id| simulation.open(id, &config, &stores[id as usize - 1]));
     simulation.run_for(Duration::from_secs(5));
     assert_eq!(copy.read("a", "").wait_on(&simulation).unwrap(), "old+new");
+
+    // The cluster moves the outdated replica to a spare node.
+    let _spare = simulation.open(4, &config, &MemoryStore::default());
+    copy.add_node(spec(4)).wait_on(&simulation).unwrap();
+    copy.change_settings(|settings| settings.down_after = Duration::from_secs(5)).wait_on(&simulation).unwrap();
+    simulation.settled(&copy, "the repair", |status| replicas_on(status, 1) == 0 && replicas_on(status, 4) == 1);
+}
+
+#[test]
+fn an_old_copy_does_not_serve_a_partition_of_which_only_its_log_makes_it_the_only_voter() {
+    let simulation = Simulation::default();
+    let config = config(3, "");
+
+    let (nodes, stores) = simulation.open_all(3, &config);
+    nodes[0].propose_exactly_once("a", "old").wait_on(&simulation).unwrap();
+    simulation.settled(&nodes[0], "the start", |_| true);
+    let old_stores: Vec<_> = stores.iter().map(MemoryStore::copy).collect();
+
+    nodes[0].set_replicas(1).wait_on(&simulation).unwrap();
+    let status = simulation.settled(&nodes[0], "one copy", |status| status.partitions[0].members.members().len() == 1);
+    let last = status.partitions[0].members.members()[0].node.0;
+    let old_log = simulation.copy_log(last);
+
+    nodes[0].propose_exactly_once("a", "+new").wait_on(&simulation).unwrap();
+    (1..=3).for_each(|id| simulation.kill(id));
+
+    simulation.replace_log(last, old_log);
+    let copy = simulation.open(last, &config, &old_stores[last as usize - 1]);
+    assert!(copy.with_timeout(Duration::from_secs(5)).read("a", "").wait_on(&simulation).is_err());
 }
 
 const IS_CHILD: &str = "RAFTYARD_CHILD_GROWS";

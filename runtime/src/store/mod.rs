@@ -136,10 +136,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Why a group's replica must start closed. This is not part of the supported API.
+    /// Why a group's replica must start closed, given the newest members in its log. This is not part of the supported
+    /// API.
     #[doc(hidden)]
-    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
-        let _ = group;
+    fn reason_to_start_closed(&self, group: GroupId, logged: &Configuration) -> Option<&'static str> {
+        let _ = (group, logged);
         None
     }
 

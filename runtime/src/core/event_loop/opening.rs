@@ -19,7 +19,7 @@ use crate::group::Joining;
 use crate::identity::GroupIdentity;
 use crate::outcome::ControlError;
 use crate::request::{Answer, CreateGroupError, Reply, Unknown};
-use raftyard_raft::{Base, GroupId, Instant, LogIndex, RestoreError};
+use raftyard_raft::{Base, ConfigurationEntry, GroupId, Instant, LogIndex, RestoreError};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup, WalError};
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl Core {
         let id = group.group;
         // Discard the chunks of any snapshot that was incomplete when the node stopped.
         self.host.log.wal.abandon_snapshot(id);
-        if let Some(reason) = self.reason_to_start_closed(id) {
+        if let Some(reason) = self.reason_to_start_closed(&group) {
             let row = self.restore_without_machine(group, promise, now)?;
             close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row, reason);
             self.clean_up_failed();
@@ -82,11 +82,16 @@ impl Core {
         Ok(())
     }
 
-    fn reason_to_start_closed(&self, group: GroupId) -> Option<&'static str> {
+    fn reason_to_start_closed(&self, group: &RecoveredGroup) -> Option<&'static str> {
         if self.host.cx.config.start_closed {
             return Some(CLOSED_BY_APPLICATION);
         }
-        self.host.cx.machines.apply_threads()?.store()?.store.reason_to_start_closed(group)
+
+        let store = &self.host.cx.machines.apply_threads()?.store()?.store;
+        let newest = group.configurations.last().and_then(|(_, data)| ConfigurationEntry::decode(data).ok());
+        let logged = newest.as_ref().map_or(&*group.configuration, |entry| &entry.configuration);
+
+        store.reason_to_start_closed(group.group, logged)
     }
 
     /// Lets a replica that has probably led its group before the node stopped campaign without waiting for a timeout.
