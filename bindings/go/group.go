@@ -88,7 +88,8 @@ func (g Group) Adopt(ctx context.Context, config GroupConfig, at Position) error
 	})
 }
 
-// Export writes a snapshot of this node's replica to a new file, and returns the snapshot's position.
+// Export writes a snapshot of this node's replica to a new file, and returns the snapshot's position. The file has
+// every write that was acknowledged before the call, so the group needs a majority.
 func (g Group) Export(ctx context.Context, path string) (Position, error) {
 	result, err := asResult.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_export(n, g.id, cString(path), r)

@@ -1556,7 +1556,7 @@ raftyard_code raftyard_group_adopt(const struct raftyard_node *node,
                                    struct raftyard_reply reply);
 
 // Writes a snapshot of this node's replica to `path`, and replaces any file there. Sets `index` and `term` to the
-// snapshot's position.
+// snapshot's position. The file has every write that was acknowledged before the call, so the group needs a majority.
 raftyard_code raftyard_group_export(const struct raftyard_node *node,
                                     uint64_t group,
                                     raftyard_string path,

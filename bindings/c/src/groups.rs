@@ -76,7 +76,7 @@ pub unsafe extern "C" fn raftyard_group_adopt(
 }
 
 /// Writes a snapshot of this node's replica to `path`, and replaces any file there. Sets `index` and `term` to the
-/// snapshot's position.
+/// snapshot's position. The file has every write that was acknowledged before the call, so the group needs a majority.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_export(node: Option<&Node>, group: u64, path: Text, reply: Reply) -> Code {
     reply.deliver(node, |node| Ok(node.group(group)?.export(path.path("path")?)))

@@ -2,8 +2,9 @@
 
 use super::file::file_error;
 use super::{BackupError, export, import, retry_while_busy, run_on_thread};
+use crate::errors::ControlError;
 use crate::files::create_dir_durably;
-use crate::{GroupConfig, GroupId, Node, Pending};
+use crate::{GroupConfig, GroupHandle, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,12 +21,25 @@ impl Node {
     ///
     /// # Errors
     /// If the operation fails for one group, it continues with the other groups. [`BackupError::Groups`] lists
-    /// the groups that failed.
+    /// the groups that failed. After one group has waited in vain for a majority, groups without a leader fail at once.
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
         let (cores, directory) = (Arc::clone(self.router()), directory.into());
         run_on_thread(move || {
             create_dir_durably(&directory).map_err(file_error(&directory))?;
-            let export = |group| retry_while_busy(|| export(group, &cores, &group_file(&directory, group))).map(drop);
+
+            // A node that is cut off would otherwise wait for a timeout per group.
+            let mut has_timed_out = false;
+            let mut export = |group| {
+                let status = || GroupHandle::new(group, Arc::clone(&cores)).status().wait();
+                if has_timed_out && status().is_ok_and(|status| status.leader.is_none()) {
+                    return Err(ControlError::NoMajority.into());
+                }
+
+                let result = retry_while_busy(|| export(group, &cores, &group_file(&directory, group)));
+                has_timed_out |= matches!(result, Err(BackupError::Snapshot(ControlError::NoMajority)));
+                result.map(drop)
+            };
+
             outcome(groups.into_iter().map(|group| (group, export(group))))
         })
     }

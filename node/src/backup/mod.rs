@@ -114,7 +114,7 @@ impl GroupHandle {
     ///
     /// # Errors
     /// - [`BackupError::File`] if the file cannot be written.
-    /// - [`ControlError::NoMajority`] if the replica reaches no leader with a majority within
+    /// - [`ControlError::NoMajority`] if the replica does not catch up with a leader that has a majority within
     ///   [`snapshot_timeout`](crate::settings::NodeConfig::snapshot_timeout).
     /// - [`ControlError::NoSnapshot`] if the state machine returns no snapshot, or the replica is a witness.
     /// - [`ControlError::TooManySnapshots`] if the number of exports in progress on the group's core has reached

@@ -113,11 +113,11 @@ pub enum ControlError {
     /// not support snapshots.
     #[error("the state machine returned no snapshot")]
     NoSnapshot,
-    /// An export did not reach a leader with a majority within `snapshot_timeout`, so the replica may lack acknowledged
+    /// The replica did not catch up with a leader that has a majority within `snapshot_timeout`, so the replica may lack acknowledged
     /// writes.
     #[error(
-        "the export could lack acknowledged writes, because this replica reached no leader with a majority; try again, \
-         or call force_membership first if the majority is permanently lost"
+        "the export could lack acknowledged writes, because this replica has not caught up with a leader that has a \
+         majority; try again, or call force_membership first if the majority is permanently lost"
     )]
     NoMajority,
     /// An export or import cannot start, because the core has reached its limit of concurrent snapshots (`snapshots_max`).

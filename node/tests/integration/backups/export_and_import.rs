@@ -115,6 +115,24 @@ fn replica_that_is_cut_off_fails_to_export_until_it_has_all_acknowledged_writes(
     }
 }
 
+#[test]
+fn export_of_many_groups_waits_only_once_for_a_missing_majority() {
+    // Waiting for each group would take ten minutes.
+    let groups: Vec<_> = (1..=600).map(GroupId).collect();
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = TestCluster::with_settings(3, |builder| builder.snapshot_timeout(Duration::from_secs(1)));
+    let node = cluster.open(NodeId(1), |_| Text::default());
+    node.create_groups(groups.iter().map(|group| cluster.group_of_all(*group)).collect()).wait().expect("created");
+
+    let export = node.export_groups(groups.clone(), dir.path());
+    let result = export.wait_timeout(Duration::from_secs(120)).expect("the export ends");
+    let Err(BackupError::Groups(failed)) = result else { panic!("{result:?}") };
+
+    assert_eq!(failed.len(), groups.len());
+    assert!(failed.iter().all(|(_, error)| matches!(error, BackupError::Snapshot(ControlError::NoMajority))));
+}
+
 /// A state machine whose first snapshot does not finish until the flag is cleared.
 struct Slow(Text, Option<Arc<AtomicBool>>);
 

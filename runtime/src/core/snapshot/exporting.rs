@@ -58,6 +58,11 @@ impl Export {
         self.row == row && (self.restarted || self.source.is_none())
     }
 
+    /// Whether the replica still lacks the target index or its entries, so that a delay is no fault of the engine.
+    fn awaits_leader(&self, replicas: &Replicas) -> bool {
+        !matches!(self.target, Target::Index(index) if index <= replicas[self.row].raft.commit())
+    }
+
     /// Returns the index that the snapshot must include, once it is known. The index is that of a linearizable read, so
     /// it covers every write that was acknowledged before the export started.
     fn target(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) -> Option<LogIndex> {
@@ -137,7 +142,7 @@ impl Snapshots {
                 continue;
             };
             match self.next_chunk(view, &mut export).transpose() {
-                None if export.progress_at.after(timeout) <= now && !matches!(export.target, Target::Index(_)) => {
+                None if export.progress_at.after(timeout) <= now && export.awaits_leader(view.replicas) => {
                     view.cx.answer(Answer::Export(reply, Err(ControlError::NoMajority)));
                 }
                 None if export.progress_at.after(timeout) <= now => {

@@ -22,6 +22,7 @@ struct Export {
     /// The position that the first chunk reported.
     position: Option<LogPosition>,
     bytes: Vec<u8>,
+    is_restarted: bool,
     receiver: oneshot::Receiver<Result<Exported, ControlError>>,
 }
 
@@ -33,7 +34,15 @@ impl Caller for Exporter {
             world.log(|_| format!("node {}: group {group} is exported", node + 1));
             let acknowledged = world.shape.ledger.lock().acknowledged_before(group, world.now);
             let receiver = request(world, node, group, 0);
-            self.0 = Some(Export { group, node, acknowledged, position: None, bytes: Vec::new(), receiver });
+            self.0 = Some(Export {
+                group,
+                node,
+                acknowledged,
+                position: None,
+                bytes: Vec::new(),
+                is_restarted: false,
+                receiver,
+            });
         }
         rng.micros(50_000, 800_000)
     }
@@ -43,9 +52,10 @@ impl Caller for Exporter {
         let Exported { number, position, piece: chunk } = match poll(&export.receiver) {
             Polled::Pending => return Ok(()),
             Polled::Ready(Ok(exported)) => exported,
-            // A move to another core interrupts an export, and `GroupHandle::export` then starts it again.
-            Polled::Ready(Err(ControlError::SnapshotInterrupted)) if world.in_storm => {
+            // A move to another core interrupts an export, and `GroupHandle::export` then starts it again once.
+            Polled::Ready(Err(ControlError::SnapshotInterrupted)) if world.in_storm && !export.is_restarted => {
                 world.coverage.record("export restarted");
+                export.is_restarted = true;
                 (export.position, export.bytes) = (None, Vec::new());
                 export.receiver = request(world, export.node, export.group, Exported::RESTART);
                 return Ok(());
