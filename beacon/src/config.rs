@@ -1,5 +1,6 @@
 //! A beacon's settings and their validation.
 
+use super::listening::AUTOMATIC;
 use super::member::{Address, MemberId};
 use super::protocol::Settings;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ pub struct BeaconConfig {
     /// member, the beacon adds it automatically. Messages from unlisted members are rejected.
     pub members: BTreeMap<MemberId, Address>,
     /// The address to listen on. While this has its default, the beacon listens on `local_address` and on loopback,
-    /// through which its host publishes. Default: `local_address`, with `127.0.0.1` in place of a host name.
+    /// through which its host publishes. Default: `0.0.0.0:0`, which stands for that choice.
     ///
     /// If this is `None`, the beacon does not listen on a port. You must then add the beacon's
     /// [services](super::Beacon::services) to your own gRPC server at `address`.
@@ -163,7 +164,7 @@ impl BeaconConfig {
     pub fn new(id: MemberId, address: Address) -> BeaconConfig {
         BeaconConfig {
             members: BTreeMap::from([(id.clone(), address.clone())]),
-            listen: Some(address.listen()),
+            listen: Some(AUTOMATIC),
             local_address: Some(address.clone()),
             data_dir: format!("raftyard-beacon-{id}").into(),
             id,

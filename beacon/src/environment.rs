@@ -178,7 +178,7 @@ impl BeaconConfig {
         let mut config = BeaconConfig::new(id, address);
         config.members.extend(members);
         let listen = settings.listen()?;
-        config.listen = Some(listen.unwrap_or(own.listen()));
+        config.listen = listen.or(config.listen);
         config.local_address = listen.is_none().then_some(own);
         if let Some(directory) = settings.text(DATA_DIR)? {
             config.data_dir = directory.into();
@@ -350,7 +350,7 @@ mod tests {
         let others: Vec<_> = config.others().map(|(id, address)| format!("{id}={address}")).collect();
         assert_eq!(others, ["2=10.0.0.2:7001", "3=[::1]:7001"]);
         assert_eq!(config.data_dir.to_str(), Some("raftyard-beacon-1"));
-        assert_eq!(config.listen.expect("a port").to_string(), "10.0.0.1:7001");
+        assert_eq!(config.local_address.as_ref().expect("a default").to_string(), "10.0.0.1:7001");
         let times = [config.heartbeat_interval, config.election_timeout_min, config.election_timeout_max];
         assert_eq!(times.map(|time| time.as_millis()), [150, 1500, 3000]);
         // Without a member list, the cluster has one member.
@@ -364,7 +364,7 @@ mod tests {
             let config = from(&[("K8S", yes), ("HOSTNAME", "my-app-1"), ("RAFTYARD_BEACON_PORT", "5000"), list]);
             let config = config.expect("valid");
             assert_eq!((config.id.as_str(), config.address.to_string()), ("1", "my-app-1.my-app:5000".to_owned()));
-            assert_eq!(config.listen.expect("a port").port(), 5000);
+            assert_eq!(config.local_address.expect("a default").port(), 5000);
         }
         let alone = from(&[("K8S", "true"), ("HOSTNAME", "my-app-0")]).expect("valid");
         assert_eq!(alone.address.to_string(), "my-app-0:19877");
@@ -382,7 +382,7 @@ mod tests {
         ];
         let config = from(&pod).expect("valid");
         assert_eq!((config.id.as_str(), config.others().count()), ("1", 1));
-        assert_eq!(config.listen.expect("a port").port(), 5000, "where the others look for it");
+        assert_eq!(config.local_address.expect("a default").port(), 5000, "where the others look for it");
     }
 
     #[test]

@@ -89,8 +89,8 @@ pub enum StartBeaconError {
         /// The error from the operating system.
         error: io::Error,
     },
-    /// The host name in the member's address has no IP address to listen on.
-    #[error("cannot resolve this member's address {address}: {error}; correct it, or set RAFTYARD_BEACON_LISTEN")]
+    /// The host name in the member's address has no IP address that the other members can reach.
+    #[error("cannot listen on this member's address {address}: {error}; correct it, or set RAFTYARD_BEACON_LISTEN")]
     Resolve {
         /// The member's address.
         address: Address,

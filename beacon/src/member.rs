@@ -2,7 +2,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -108,12 +108,6 @@ impl Address {
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
-    }
-
-    /// Returns the default of [`BeaconConfig::listen`](crate::BeaconConfig::listen). A name is resolved only at
-    /// startup, so the result is loopback for a name.
-    pub(crate) fn listen(&self) -> SocketAddr {
-        SocketAddr::new(self.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()), self.port)
     }
 
     /// Returns the host's IP address, unless that requires a lookup.
