@@ -67,6 +67,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
             "cluster::environment",
             "cluster::local::activity",
             "cluster::local::catalog_replica",
+            "cluster::local::command_rules",
             "cluster::local::integrity",
             "cluster::local::trails",
             "cluster::router::membership",
