@@ -141,7 +141,7 @@ pub enum Rejection {
     /// Stopping this node now would leave groups without a majority.
     #[error(
         "group {group} might have no majority without node {node} (groups in all: {count}); wait until the other nodes work, \
-         have caught up and are not in maintenance"
+         have caught up and are not in maintenance. With fewer than three replicas, drain the node instead"
     )]
     NodeNeeded {
         /// The node.

@@ -122,7 +122,13 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         builder = builder.segment_bytes(16 << 20);
     }
 
-    let bind = |address| TcpListener::bind(address).map_err(|error| format!("cannot listen on {address}: {error}"));
+    let bind = |address| {
+        TcpListener::bind(address).map_err(|error| {
+            format!(
+                "cannot listen on {address}: {error}; stop the process that uses it, or change --clients or --admin"
+            )
+        })
+    };
     let (listener, operators) = (bind(clients)?, arguments.admin.map(bind).transpose()?);
     let read = |file: PathBuf| {
         std::fs::read_to_string(&file).map_err(|error| format!("cannot read {}: {error}", file.display()))

@@ -193,7 +193,8 @@ fn unreachable_at_address(node: NodeId, peer: NodeId) -> String {
 fn emptied(node: NodeId, witness: NodeId) -> String {
     format!(
         "node {witness} rejects node {node}, for which it has recorded a different data directory. Mount the original \
-         volumes, or start the node empty under a new id and run `replace {node} NEW`. Do not create a cluster"
+         volumes, or start the node empty under a new id and run `replace {node} NEW`. If most nodes have \
+         lost their volumes, follow docs/runbooks/recovery.md. Do not create a cluster"
     )
 }
 

@@ -224,6 +224,14 @@ impl OldCopyGuard {
 
     fn explain_wait(&self, node: NodeId, address: &HostPort) -> String {
         let own = self.context.node_id();
+        let is_outdated = |conflict: &Conflict| matches!(conflict, Conflict::RejectedByPeer(Refusal::Outdated(_)));
+        if self.membership.conflicts().values().any(is_outdated) {
+            return format!(
+                "node {own} runs on an old copy of its directories, because a member has seen a later start; mount the \
+                 current volumes, or start the node empty under a new id and run `replace {own} NEW`"
+            );
+        }
+
         let setting = if self.bootstrap.config.is_join_only() { "join" } else { "initial_nodes" };
         let conflict = self.bootstrap.conflicts.explain_seed(node, address).map(|text| format!(" ({text})"));
 
