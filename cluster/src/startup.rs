@@ -61,6 +61,8 @@ pub struct PreparedCluster {
     pub(crate) genesis: Option<Genesis>,
     /// Whether the store has no records although a node has run in the log directory.
     pub(crate) may_be_lost: bool,
+    /// Whether the log directory had a cluster's identity at startup.
+    pub(crate) is_log_labelled: bool,
     /// If the store was lost, the nodes that the log lists as members.
     pub(crate) former_peers: Option<BTreeSet<NodeId>>,
     /// The nodes that must reply before this node opens its replicas.
@@ -154,6 +156,7 @@ impl PreparedCluster {
             metadata,
             genesis,
             may_be_lost,
+            is_log_labelled: log.identity.is_some(),
             former_peers: None,
             awaited,
             witness,

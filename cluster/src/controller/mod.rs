@@ -139,6 +139,7 @@ pub(crate) fn for_cluster(
         metadata,
         genesis,
         former_peers,
+        is_log_labelled,
         awaited,
         witness,
         ..
@@ -158,7 +159,13 @@ pub(crate) fn for_cluster(
     let naming = Naming::new(&views, &catalog, &addresses);
     let relocation =
         setup.listen.and_then(|listen| Relocation::new(&views, &catalog, &addresses, config.seeds(), listen));
-    let history = History { is_store_new: local.is_store_new(), head: seen_head.as_ref(), genesis, former_peers };
+    let history = History {
+        is_store_new: local.is_store_new(),
+        is_log_labelled,
+        head: seen_head.as_ref(),
+        genesis,
+        former_peers,
+    };
     let bootstrap = Arc::new(Bootstrap::new(&views, &catalog, &addresses, &conflicts, &naming, config, history));
     let discovery = Arc::new(Discovery::new(&views, &catalog, &bootstrap, &addresses, &conflicts, &warnings));
     let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, policy_interval));

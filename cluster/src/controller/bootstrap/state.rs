@@ -14,6 +14,8 @@ use std::time::Duration;
 /// What a node has found on its disk at startup.
 pub(crate) struct History<'a> {
     pub(crate) is_store_new: bool,
+    /// Whether the log directory has a cluster's identity.
+    pub(crate) is_log_labelled: bool,
     /// The catalog's head as the node has last seen it.
     pub(crate) head: Option<&'a Head>,
     pub(crate) genesis: Option<Genesis>,
@@ -48,6 +50,7 @@ pub(super) struct State {
     genesis: Option<Genesis>,
     /// Whether the store and the log were unused at startup.
     is_new: bool,
+    is_log_labelled: bool,
     /// Whether the store was new at startup, and its data must become that of a new cluster.
     adopts_data: bool,
     /// The nodes of the last `create` that this node has agreed to, and until when it rejects any other list.
@@ -116,6 +119,7 @@ impl State {
             plan,
             genesis: history.genesis,
             is_new,
+            is_log_labelled: history.is_log_labelled,
             adopts_data,
             reservation: None,
             rival_rounds: 0,
@@ -244,10 +248,10 @@ impl State {
     fn react_to_genesis(&self, sender: NodeId, head: &Head, genesis: Genesis, traits: Traits) -> Reaction {
         let own = self.own;
 
-        // With another directory, the node may have created its replicas before, and lost their data.
+        // With another directory or a labelled one, the node may have created its replicas before, and lost their data.
         let has_agreed = traits.directory.is_some_and(|directory| genesis.directories.contains(&(own, directory)));
         let is_foreign = traits.identity.is_some_and(|identity| identity != genesis.manifest.identity);
-        if !has_agreed || is_foreign || head.removed.contains(&own) {
+        if !has_agreed || self.is_log_labelled || is_foreign || head.removed.contains(&own) {
             return Reaction::Enter(Decision::Join);
         }
 
@@ -377,7 +381,7 @@ mod tests {
         State::new(
             NodeId(own),
             Arc::new(config),
-            History { is_store_new: true, head: None, genesis: None, former_peers: None },
+            History { is_store_new: true, is_log_labelled: false, head: None, genesis: None, former_peers: None },
         )
     }
 
@@ -386,7 +390,7 @@ mod tests {
         State::new(
             NodeId(own),
             Arc::new(config),
-            History { is_store_new: true, head: None, genesis: None, former_peers },
+            History { is_store_new: true, is_log_labelled: false, head: None, genesis: None, former_peers },
         )
     }
 
