@@ -46,7 +46,7 @@ use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
 use crate::wire::{PartialFrame, Purpose, SharedEntries};
-use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
+use raftyard_raft::{Configuration, GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Share, Wal, WalError};
 use std::sync::Arc;
 
@@ -343,6 +343,13 @@ impl Core {
         let row = *self.host.replicas.index.get(&group)?;
         let group = &self.host.replicas[row];
         group.runs().then_some(&*group.raft)
+    }
+
+    /// Returns the newest members in a replica's log, even if the replica is closed or has failed.
+    #[must_use]
+    pub fn logged_members(&self, group: GroupId) -> Option<&Configuration> {
+        let row = *self.host.replicas.index.get(&group)?;
+        Some(self.host.replicas[row].raft.configuration())
     }
 
     /// Returns the groups that have failed on this core, with the cause of each failure.

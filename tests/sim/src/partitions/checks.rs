@@ -9,7 +9,7 @@ use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::simulation::{DedupTables, StoredPartition, stored_catalog_members, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
-use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
+use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CATALOG: GroupId = GroupId(1);
@@ -354,11 +354,16 @@ impl World {
                 || may_be_only_voter && reason.contains("the nodes in the settings")
         };
 
-        // The only voter of a partition stays closed until its node has read the catalog.
+        // The only voter of a partition stays closed until its node has read the catalog. Either the store or the log
+        // may be the first to have that configuration.
         let stored = self.stored_partitions(node);
         let awaits_catalog = |group: GroupId, reason: &str| {
-            let is_alone = |own: &StoredPartition| own.members.voters().count() == 1;
-            reason.contains("until the catalog has confirmed") && stored.get(&group).is_some_and(is_alone)
+            let is_alone = |members: &Configuration| members.voters().map(|voter| voter.node).eq([self.nodes[node].id]);
+            let mut cores = self.nodes[node].core.iter().flat_map(|cores| &cores.cores);
+
+            let is_only_voter = stored.get(&group).is_some_and(|own| is_alone(&own.members))
+                || cores.any(|core| core.logged_members(group).is_some_and(is_alone));
+            is_only_voter && reason.contains("until the catalog has confirmed")
         };
 
         let is_expected = |group, reason: &str| is_excused(group) || is_closed(reason) || awaits_catalog(group, reason);
@@ -426,4 +431,56 @@ impl World {
 fn partitions_of(records: Vec<(Bytes, Bytes)>) -> BTreeMap<GroupId, StoredPartition> {
     let partitions = stored_partitions(records).expect("the records are valid");
     partitions.into_iter().map(|partition| (partition.descriptor.group(), partition)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const STEP: Duration = Duration::from_micros(100);
+
+    #[test]
+    fn a_replica_that_only_its_log_makes_the_only_voter_starts_closed_and_then_serves() {
+        let is_store_older = |seed| lose_power_as_new_only_voter(seed).unwrap_or_else(|error| panic!("{error}"));
+        assert!((0..20).any(is_store_older));
+    }
+
+    /// Returns whether the node's store had other voters than its log at the restart.
+    fn lose_power_as_new_only_voter(seed: u64) -> Result<bool, String> {
+        let mut world = World::with_lost_majority(seed, false)?;
+        world.partitions.shared.borrow_mut().is_over = true;
+        world.end_storm()?;
+        world.wait_for_identity()?;
+        world.spawn_task(0, async |task| task.cluster.set_replicas(1).await);
+
+        let end = world.now.after(Duration::from_secs(30));
+        let (node, group) = loop {
+            assert!(world.now < end, "no partition gets a single voter");
+            world.run(world.now.after(STEP))?;
+
+            if let Some(found) = (0..world.nodes.len()).find_map(|node| Some((node, lone_group(&world, node)?))) {
+                break found;
+            }
+        };
+
+        world.crash(node, true);
+        let stored = world.stored_partitions(node).remove(&group);
+        world.start(node)?;
+
+        world.run(world.now.after(Duration::from_secs(3)))?;
+        assert_eq!(world.failures(node), []);
+        Ok(stored.is_some_and(|stored| stored.members.voters().count() > 1))
+    }
+
+    /// Returns a partition whose durable log has no other voter than this node.
+    fn lone_group(world: &World, node: usize) -> Option<GroupId> {
+        let is_alone = |raft: &&Raft| {
+            let voters = raft.configuration().voters().map(|voter| voter.replica);
+            voters.eq([raft.replica()]) && raft.durable() >= raft.configuration_index()
+        };
+
+        let replicas = world.nodes[node].core.as_ref()?.replicas();
+        replicas.filter(is_alone).map(Raft::group).find(|group| *group != CATALOG)
+    }
 }
