@@ -74,7 +74,7 @@ impl Node {
         let mut detached = Node::from_mailboxes(self.id(), Arc::clone(self.router()));
         detached.io_driver = self.io_driver;
         detached.drain = Arc::clone(&self.drain);
-        detached.with_lost_records(self.forgetful)
+        detached.with_lost_records(self.forgetful).with_startup_rank(self.startup_rank)
     }
 
     /// Sets the result of [`has_lost_records`](Node::has_lost_records) for a node that owns no threads.
@@ -82,6 +82,22 @@ impl Node {
     #[must_use]
     pub fn with_lost_records(mut self, has_lost_records: bool) -> Node {
         self.forgetful = has_lost_records;
+        self
+    }
+
+    /// Returns the [rank](raftyard_storage::incarnations::Incarnations::next_rank) of this startup, or 0 if the node
+    /// has no data directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn startup_rank(&self) -> u16 {
+        self.startup_rank
+    }
+
+    /// Sets the result of [`startup_rank`](Node::startup_rank) for a node that owns no threads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_startup_rank(mut self, rank: u16) -> Node {
+        self.startup_rank = rank;
         self
     }
 

@@ -34,6 +34,9 @@ const INCARNATION_BIT: u64 = 1 << 63;
 /// exceeds all of its earlier startup numbers, including numbers that only peers know.
 const DISCARD_STEP: u64 = 1 << 32;
 
+/// The number of [ranks](Incarnations::next_rank) for the startups between two discards.
+const RANKS_PER_DISCARD: u64 = 1 << 14;
+
 /// Short ids of a directory's most recent startups, newest first. Each id is the low bits of that startup's random boot
 /// id, or 0 if it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -275,13 +278,10 @@ impl Incarnations {
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails. The call can be retried.
     pub fn add_startup(self, disk: &mut dyn Disk, boot: u64) -> Result<Incarnations, StartsError> {
-        let next = if self.outdated {
-            // The replicas of the earlier startups were discarded, so discard the ids of those startups too.
-            let last = (self.last / DISCARD_STEP).saturating_add(1).saturating_mul(DISCARD_STEP);
-            Incarnations { last, names: BootIds::UNKNOWN.and(boot), outdated: false }
-        } else {
-            Incarnations { last: self.last.saturating_add(1), names: self.names.and(boot), outdated: false }
-        };
+        // If the replicas of the earlier startups were discarded, discard the ids of those startups too.
+        let earlier = if self.outdated { BootIds::UNKNOWN } else { self.names };
+        let next = Incarnations { last: self.next_number(), names: earlier.and(boot), outdated: false };
+
         match next.replace(disk) {
             Ok(()) => Ok(next),
             // A startup that discards replicas must record its number. Otherwise, the next startup would also discard
@@ -294,6 +294,25 @@ impl Incarnations {
                 Ok(Incarnations { last: 0, ..next })
             }
             Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the next startup's *rank*, which is a short form of its number. A later startup never has a lower rank.
+    /// It has the same rank only if the disk was too full to count the earlier startup, or if the ranks are used up.
+    #[must_use]
+    pub fn next_rank(&self) -> u16 {
+        let number = self.next_number();
+        let discards = number / DISCARD_STEP;
+        let since_discard = (number % DISCARD_STEP).min(RANKS_PER_DISCARD - 1);
+
+        u16::try_from(discards * RANKS_PER_DISCARD + since_discard).unwrap_or(u16::MAX)
+    }
+
+    const fn next_number(&self) -> u64 {
+        if self.outdated {
+            (self.last / DISCARD_STEP).saturating_add(1).saturating_mul(DISCARD_STEP)
+        } else {
+            self.last.saturating_add(1)
         }
     }
 
@@ -335,6 +354,15 @@ mod tests {
         }
     }
     use crate::sim::{FaultTarget, SimDisk};
+
+    #[test]
+    fn ranks_never_decrease() {
+        let rank = |last, outdated| Incarnations { last, outdated, ..Incarnations::default() }.next_rank();
+
+        let rising = [rank(0, false), rank(1, false), rank(1 << 20, false), rank(1, true), rank(DISCARD_STEP, false)];
+        assert!(rising.is_sorted_by(|earlier, later| earlier < later), "{rising:?}");
+        assert_eq!([rank(9 * DISCARD_STEP, false), rank(u64::MAX, true)], [u16::MAX; 2]);
+    }
 
     #[test]
     fn starts_file_is_replaced_atomically() {

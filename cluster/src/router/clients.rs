@@ -10,6 +10,9 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 const SEARCH_INTERVAL: u64 = 16;
 /// Each advance makes the partitions visit their sessions, so it must cover this fraction of the open stamps.
 const ADVANCE_FRACTION: u64 = 4;
+/// Each startup adds this much to the stamps, which equals more than four years of the clock. The highest rank leaves
+/// half of the stamps unused.
+const STAMPS_PER_RANK: u64 = 1 << 47;
 
 /// Lends a client to each command in flight. Clients are reused, so that the sessions stay few even while an old
 /// command is unfinished.
@@ -50,13 +53,17 @@ pub(super) struct Client<'a> {
 }
 
 impl Clients {
-    /// The stamps start after `timestamp`, which only spares a restarted node the rejection of its first command.
-    pub(super) fn new(nonce: u64, timestamp: u64) -> Clients {
+    /// The stamps start above those of the node's earlier processes, even if the time of day has been set back. Safety
+    /// does not depend on this. But a partition rejects a lower stamp, and the command then fails as unknown if one of
+    /// its attempts is in doubt.
+    pub(super) fn new(nonce: u64, startup_rank: u16, timestamp: u64) -> Clients {
+        let stamp = u64::from(startup_rank) * STAMPS_PER_RANK + timestamp;
+
         Clients {
             nonce,
             created: AtomicU32::new(0),
-            stamp: AtomicU64::new(timestamp),
-            finished_below: AtomicU64::new(timestamp + 1),
+            stamp: AtomicU64::new(stamp),
+            finished_below: AtomicU64::new(stamp + 1),
             shards: Sharded::default(),
         }
     }
@@ -123,7 +130,7 @@ mod tests {
 
     #[test]
     fn the_command_of_another_thread_counts_as_finished_only_when_it_has_ended() {
-        let clients = Clients::new(0, 1000);
+        let clients = Clients::new(0, 0, 1000);
         let run_commands = || (0..100).for_each(|_| drop(clients.take()));
 
         run_commands();

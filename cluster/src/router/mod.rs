@@ -82,7 +82,7 @@ impl Router {
         proposal_timeout: Duration,
     ) -> Router {
         let nonce = environment.nonce();
-        let clients = Clients::new(nonce, environment.timestamp());
+        let clients = Clients::new(nonce, node.startup_rank(), environment.timestamp());
         local.captures().start_ids_after(nonce);
 
         let context = NodeContext::new(local.node_id(), environment, config);

@@ -171,7 +171,7 @@ impl Router {
                 Ok(Reply::Expired(expired)) => {
                     let problem = Problem::new(Cause::SessionLimit, "too many sessions are in use");
                     match attempts.pause_without_refresh(problem).await {
-                        Ok(()) => self.clients.renew(&mut client, self.context.environment().timestamp().max(expired)),
+                        Ok(()) => self.clients.renew(&mut client, expired),
                         Err(error) => break Err(error),
                     }
                 }

@@ -4,10 +4,11 @@ use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, identity, open, open_all, route};
 use futures_util::future::join_all;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, PartitionStore, RequestError};
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, PartitionStore, RequestError};
 use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
-use raftyard_testkit::wait_until;
+use raftyard_node::{Node, NodeId};
+use raftyard_testkit::{free_address, wait_until};
 use std::time::Duration;
 
 fn record_bytes(store: &MemoryStore) -> usize {
@@ -168,4 +169,50 @@ fn a_call_that_is_delayed_until_its_id_is_forgotten_is_not_applied_again() {
     let error = delayed.wait_on(&simulation).map(|value| value.len()).unwrap_err();
     assert!(matches!(error, RequestError::Unknown(_)) && error.root_cause() == Cause::SessionExpired, "{error}");
     assert_eq!(nodes[0].read("key", "").wait_on(&simulation).unwrap().len(), first.len());
+}
+
+#[test]
+fn a_node_that_restarts_with_an_earlier_time_of_day_retries_after_its_leader_has_failed() {
+    let simulation = Simulation::default();
+    let mut config = config(3, "");
+    config.partitions.sessions_max = 1;
+    simulation.set_time_of_day(Duration::from_hours(365 * 24));
+
+    let (nodes, stores) = simulation.open_all(3, &config);
+    let status = simulation.settled(&nodes[0], "the start", |status| status.partitions[0].leader.is_some());
+    let leader = status.partitions[0].leader.unwrap().0;
+    let follower = leader % 3 + 1;
+
+    // The second write evicts the follower's session, whose stamp becomes the horizon.
+    for id in [follower, leader] {
+        nodes[id as usize - 1].propose_exactly_once("a", "x").wait_on(&simulation).unwrap();
+    }
+
+    simulation.kill(follower);
+    simulation.set_time_of_day(Duration::ZERO);
+    let restarted = simulation.open(follower, &config, &stores[follower as usize - 1]);
+    simulation.run_for(Duration::from_secs(1));
+    restarted.read("a", "").wait_on(&simulation).unwrap();
+
+    simulation.stall(leader, Duration::from_secs(1));
+    let write = restarted.propose_exactly_once("a", "y");
+    let response = simulation.interrupt(write, Duration::from_millis(10), || simulation.kill(leader));
+    assert_eq!(response.unwrap(), "xxy");
+}
+
+#[test]
+fn each_startup_on_a_data_directory_has_a_higher_rank() {
+    let directory = tempfile::TempDir::new().unwrap();
+    let config = ClusterConfig::new([NodeSpec::new(NodeId(1), free_address())]);
+    let store = MemoryStore::default();
+
+    let start = || {
+        let builder = Node::builder(NodeId(1), directory.path()).segment_bytes(1 << 20).entry_bytes_max(64 << 10);
+        let cluster = Cluster::open(builder, config.clone(), store.clone()).unwrap();
+
+        let rank = cluster.node().detached().startup_rank();
+        cluster.shutdown().unwrap();
+        rank
+    };
+    assert_eq!([start(), start()], [1, 2]);
 }

@@ -80,6 +80,7 @@ pub struct Node {
     close_timeout: Option<Duration>,
     /// Whether the node has ever lost log records.
     pub(crate) forgetful: bool,
+    pub(crate) startup_rank: u16,
     pub(crate) io_driver: Option<IoDriver>,
     pub(crate) service: Option<Box<dyn Service>>,
     /// Shared with the [detached](Node::detached) nodes.
@@ -113,7 +114,7 @@ impl Node {
     /// Starts a node on this host's disks and network. The caller must have validated the settings.
     pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFactory>) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| settings.options.engine_close_timeout);
-        let Started { cores, router, lock, forgetful, io_driver } = startup::start(settings, machines)?;
+        let Started { cores, router, lock, forgetful, startup_rank, io_driver } = startup::start(settings, machines)?;
         Ok(Node {
             cores,
             router,
@@ -121,6 +122,7 @@ impl Node {
             lock: Some(lock),
             close_timeout,
             forgetful,
+            startup_rank,
             io_driver: Some(io_driver),
             service: None,
             drain: Arc::default(),
@@ -143,6 +145,7 @@ impl Node {
             lock: None,
             close_timeout: None,
             forgetful: false,
+            startup_rank: 0,
             io_driver: None,
             service: None,
             drain: Arc::default(),

@@ -37,6 +37,7 @@ pub(crate) struct Started {
     pub(crate) lock: DataDirLock,
     /// Whether the node has ever lost log records.
     pub(crate) forgetful: bool,
+    pub(crate) startup_rank: u16,
     pub(crate) io_driver: IoDriver,
 }
 
@@ -121,7 +122,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
         target: LOG_TARGET,
         node = %config.node, address = %cores[0].address, cores = cores.len(), %io_driver, "the node is serving"
     );
-    Ok(Started { cores, router, lock, forgetful, io_driver })
+    Ok(Started { cores, router, lock, forgetful, startup_rank: starts.next_rank(), io_driver })
 }
 
 #[cfg(feature = "executor")]

@@ -16,6 +16,8 @@ type Sleepers = BTreeMap<Duration, Vec<flume::Sender<()>>>;
 #[derive(Clone, Default)]
 pub(super) struct Clock {
     now_nanos: Arc<AtomicU64>,
+    /// The time of day minus the monotonic time, which may wrap around.
+    offset_micros: Arc<AtomicU64>,
     nonces: Arc<AtomicU64>,
     sleeping: Arc<Mutex<Sleepers>>,
 }
@@ -23,6 +25,11 @@ pub(super) struct Clock {
 impl Clock {
     pub(super) fn instant(&self) -> Instant {
         Instant(self.now_nanos.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_time_of_day(&self, time: Duration) {
+        let offset = (time.as_micros() as u64).wrapping_sub(self.now().as_micros() as u64);
+        self.offset_micros.store(offset, Ordering::Relaxed);
     }
 
     pub(super) fn advance(&self, duration: Duration) {
@@ -41,7 +48,7 @@ impl Environment for Clock {
     }
 
     fn timestamp(&self) -> u64 {
-        self.now().as_micros() as u64
+        (self.now().as_micros() as u64).wrapping_add(self.offset_micros.load(Ordering::Relaxed))
     }
 
     fn nonce(&self) -> u64 {

@@ -137,7 +137,8 @@ impl Simulation {
         self.network.borrow_mut().resolvers.insert(id, prepared.resolver());
 
         let mailboxes = Arc::new(Cores::new(vec![Arc::new(Mailbox::new(MAILBOX_MAX, usize::MAX, || ()))]));
-        let node = Node::from_mailboxes(NodeId(id), Arc::clone(&mailboxes));
+        disk.startups += 1;
+        let node = Node::from_mailboxes(NodeId(id), Arc::clone(&mailboxes)).with_startup_rank(disk.startups);
         let (cluster, controller) = prepared.start(node, self.clock.clone());
 
         let process = Process {
@@ -232,6 +233,11 @@ impl Simulation {
         self.clock.now()
     }
 
+    /// Sets the time of day of all nodes. The monotonic clock does not change.
+    pub(crate) fn set_time_of_day(&self, time: Duration) {
+        self.clock.set_time_of_day(time);
+    }
+
     /// Makes the batches of a node's store take time. Each batch has all jobs that were waiting when it started.
     pub(crate) fn set_batch_cost(&self, id: u64, cost: BatchCost) {
         self.processes.borrow_mut().get_mut(&id).unwrap().batches.cost = cost;
@@ -301,11 +307,12 @@ struct Disk {
     files: SimDisk,
     id: StoreId,
     label: Arc<Mutex<Provenance>>,
+    startups: u16,
 }
 
 impl Disk {
     fn new(id: u64) -> Disk {
-        Disk { files: SimDisk::new(), id: StoreId(id.into()), label: Arc::default() }
+        Disk { files: SimDisk::new(), id: StoreId(id.into()), label: Arc::default(), startups: 0 }
     }
 
     fn open_core(&mut self, id: u64, boot: u64, limits: CoreConfig, prepared: &PreparedCluster, now: Instant) -> Core {

@@ -34,6 +34,7 @@ impl CoreSet {
 /// The cores of one incarnation of a node.
 pub(crate) struct NodeCores {
     pub(crate) cores: Vec<Core>,
+    pub(crate) startup_rank: u16,
     mailboxes: Arc<Cores>,
     /// The cores that must take a turn, because they have handled an input or have deferred a write.
     woken: CoreSet,
@@ -43,7 +44,9 @@ impl NodeCores {
     pub(crate) fn new(cores: Vec<Core>, layout: CoreLayout, mailbox_max: usize, mailbox_bytes_max: usize) -> NodeCores {
         let mailbox = |_| Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, || ()));
         let mailboxes = cores.iter().map(mailbox).collect();
-        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes).with_layout(layout)), woken: CoreSet::ALL }
+        let mailboxes = Arc::new(Cores::new(mailboxes).with_layout(layout));
+
+        NodeCores { cores, startup_rank: 0, mailboxes, woken: CoreSet::ALL }
     }
 
     pub(crate) fn mailboxes(&self) -> Arc<Cores> {

@@ -202,6 +202,7 @@ impl SimNode {
             found => found,
         };
         let boot = rng.next_u64();
+        let startup_rank = incarnations.next_rank();
         let incarnations = incarnations.add_startup(disk, boot)?;
         // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
@@ -266,7 +267,8 @@ impl SimNode {
             opened.iter_mut().for_each(Core::forget);
         }
         opened.iter_mut().for_each(Core::note_damage);
-        let cores = NodeCores::new(opened, layout, shape.mailbox_max, shape.mailbox_bytes_max);
+        let mut cores = NodeCores::new(opened, layout, shape.mailbox_max, shape.mailbox_bytes_max);
+        cores.startup_rank = startup_rank;
         cores.duplicate_replica().map_or(Ok(cores), |group| Err(StartError::DuplicateReplica(group)))
     }
 }

@@ -288,8 +288,9 @@ impl World {
         self.check_started(node)?;
         let SimNode { id, core, incarnation, .. } = &self.nodes[node];
         let cores = core.as_ref().expect("the node is running");
-        let handle =
-            Node::from_mailboxes(*id, cores.mailboxes()).with_lost_records(cores.cores[0].may_have_lost_replicas());
+        let handle = Node::from_mailboxes(*id, cores.mailboxes())
+            .with_lost_records(cores.cores[0].may_have_lost_replicas())
+            .with_startup_rank(cores.startup_rank);
         let mut executor = Executor::new(self.nodes[node].local(self.now), self.rng.next_u64());
         let (cluster, controller) = prepared.start(handle, executor.environment());
         let cluster = Rc::new(cluster);
