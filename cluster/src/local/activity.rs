@@ -60,6 +60,8 @@ pub(crate) struct Activities {
     /// value is the generation of the snapshot that would drop the keys.
     wanted_searches: FxHashMap<GroupId, u64>,
     found_copies: FxHashMap<GroupId, u64>,
+    /// The partitions that a recovery is creating, once for each call in progress.
+    unsynced: Vec<GroupId>,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
     /// One channel for each group whose election a request awaits. Nothing is sent: dropping a sender wakes all receivers.
@@ -78,6 +80,11 @@ impl Activities {
     /// Whether a replica of the group has opened on this node, and has not been destroyed.
     pub(crate) fn is_known(&self, group: GroupId) -> bool {
         self.groups.contains_key(&group)
+    }
+
+    /// Whether a recovery may have stored the partition, and a power loss could still undo that.
+    pub(crate) fn is_unsynced(&self, group: GroupId) -> bool {
+        self.unsynced.contains(&group)
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
@@ -261,6 +268,16 @@ impl Activities {
 
     pub(super) fn note_split(&mut self, parent: GroupId, child: GroupId) {
         self.groups.entry(child).or_default().parent = Some(parent);
+    }
+
+    pub(super) fn note_unsynced(&mut self, successor: GroupId) {
+        self.unsynced.push(successor);
+    }
+
+    pub(super) fn note_synced(&mut self, successor: GroupId) {
+        let index = self.unsynced.iter().position(|group| *group == successor);
+        self.unsynced.swap_remove(index.expect("the caller has noted the successor as unsynced"));
+        self.wake(successor);
     }
 
     pub(super) fn note_missing_source(&mut self, target: GroupId) {

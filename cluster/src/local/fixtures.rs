@@ -15,6 +15,7 @@ pub(super) struct Concurrent {
     /// A full store commits only the batches that clear a range.
     pub(super) is_full: bool,
     pub(super) on_event: Option<fn()>,
+    pub(super) on_sync: Option<Box<dyn Fn() -> io::Result<()> + Send + Sync>>,
 }
 
 impl Concurrent {
@@ -37,7 +38,7 @@ impl PartitionStore for Concurrent {
     }
 
     fn sync(&self) -> io::Result<()> {
-        Ok(())
+        self.on_sync.as_ref().map_or(Ok(()), |sync| sync())
     }
 
     fn on_event(&self, _: &PartitionEvent) {

@@ -27,7 +27,21 @@ impl Local {
 
     /// Creates partitions in one durable write. They take their keys and sessions from `source`, whose other keys are
     /// deleted. Without a source, there is one empty partition. `successors` must be in the order of their keys.
+    ///
+    /// A successor is visible before it is durable. Unlike a split's child, no log can create it again, so it must not
+    /// get a replica until the fsync has succeeded.
     pub(crate) fn create_successors(&self, source: Option<&Descriptor>, successors: &[Record]) -> io::Result<()> {
+        successors.iter().for_each(|successor| self.activities().note_unsynced(successor.group()));
+
+        // A write that fails or panics may still have taken effect.
+        let written = self.catch_panic(|local| local.store_successors(source, successors));
+        self.sync()?;
+
+        successors.iter().for_each(|successor| self.activities().note_synced(successor.group()));
+        written
+    }
+
+    fn store_successors(&self, source: Option<&Descriptor>, successors: &[Record]) -> io::Result<()> {
         let range = &source.or(successors.first().map(|first| &first.descriptor)).ok_or_else(has_changed)?.range;
         let groups: Vec<GroupId> = successors.iter().map(Record::group).chain(source.map(Descriptor::group)).collect();
 
@@ -46,8 +60,7 @@ impl Local {
                 transaction.create(successor.clone());
             }
             Ok(())
-        })?;
-        self.sync()
+        })
     }
 }
 
@@ -75,4 +88,54 @@ fn hand_over(transaction: &mut Transaction<'_>, source: &Descriptor, successors:
 
 fn has_changed() -> io::Error {
     io::Error::other("the node's partitions have changed during the recovery")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::local::fixtures::Concurrent;
+    use crate::partition::Members;
+    use raftyard_node::NodeId;
+    use raftyard_node::testing::TestCluster;
+
+    const SUCCESSOR: GroupId = GroupId(2);
+
+    /// Creates a successor with an fsync that returns `result`. Returns whether the successor may run afterwards.
+    fn may_run_after(store: Concurrent, result: io::Result<()>) -> bool {
+        let (started, has_started) = flume::bounded(1);
+        let (finish, outcome) = flume::bounded(1);
+        let sync = move || {
+            started.send(()).unwrap();
+            outcome.recv().unwrap()
+        };
+
+        let store = Concurrent { on_sync: Some(Box::new(sync)), ..store };
+        let (local, _) = Local::load(NodeId(1), false, Box::new(store)).unwrap();
+
+        let members = Members::initial(TestCluster::new(1).group_of_all(SUCCESSOR).configuration);
+        let descriptor = Descriptor { group: SUCCESSOR, range: KeyRange::default(), generation: 1, next: None };
+        let successors = [Record::new(descriptor, members, 1)];
+
+        std::thread::scope(|scope| {
+            scope.spawn(|| local.create_successors(None, &successors));
+            has_started.recv_timeout(std::time::Duration::from_secs(30)).unwrap();
+
+            let is_held = local.hosted(SUCCESSOR).is_some() && local.activities().is_unsynced(SUCCESSOR);
+            finish.send(result).unwrap();
+            assert!(is_held);
+        });
+        !local.activities().is_unsynced(SUCCESSOR)
+    }
+
+    #[test]
+    fn a_successor_may_run_only_after_its_fsync_has_succeeded() {
+        assert!(may_run_after(Concurrent::default(), Ok(())));
+        assert!(!may_run_after(Concurrent::default(), Err(io::Error::other("the disk is gone"))));
+    }
+
+    #[test]
+    fn a_successor_is_synced_even_if_the_store_panics_after_its_commit() {
+        let store = Concurrent { on_event: Some(|| panic!("in the store")), ..Concurrent::default() };
+        assert!(may_run_after(store, Ok(())));
+    }
 }

@@ -5,7 +5,7 @@
 //! therefore follows the time of day, at a rate that no partition's splits and merges can reach.
 
 /// The lowest generation that comes from the clock. Rebuilds before release 0.2.0 chose random generations below it.
-pub(crate) const CLOCK_BASE: u64 = 1 << 63;
+const CLOCK_BASE: u64 = 1 << 63;
 /// Each microsecond has two to the power of this many generations, which lasts until the year 2112.
 const TICK_BITS: u32 = 11;
 /// A clock that is further ahead is wrong, and must leave generations for later use.

@@ -29,7 +29,7 @@ pub use choice::Condition;
 pub(crate) use command::range_to_json;
 #[cfg(feature = "metrics")]
 pub use command::{CommandOutput, run_command};
-pub(crate) use generations::{CLOCK_BASE, generation_after};
+pub(crate) use generations::generation_after;
 pub(crate) use logs::Tail;
 pub use partial::PartialRecovery;
 pub(crate) use partial::{Assessment, Census, LogReport, Replacement, ReplicaReport, Source, StoredCopy};

@@ -1,12 +1,13 @@
 //! A store with faults that last until a test ends them.
 
+use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, ClusterConfig, KeyRange, PartitionSink, PartitionStore, Request, Size, Space, WriteBatch,
 };
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{Bytes, NodeId};
+use raftyard_node::{Bytes, GroupId, NodeId};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -23,6 +24,8 @@ pub(crate) struct Faults {
     pub(crate) is_unreadable: bool,
     pub(crate) hangs: bool,
     pub(crate) rejects_snapshots: bool,
+    /// An fsync fails as soon as the store has a [successor](FaultyStore::successor).
+    pub(crate) cannot_sync_successor: bool,
     pub(crate) write_time: Duration,
     pub(crate) sync_time: Duration,
     pub(crate) space: Option<Space>,
@@ -49,6 +52,12 @@ impl FaultyStore {
         self.faults.lock().unwrap()
     }
 
+    /// Returns a stored partition that a recovery has created. The cluster must have had no split and no merge.
+    pub(crate) fn successor(&self) -> Option<GroupId> {
+        let stored = stored_partitions(self.inner.records().unwrap()).unwrap();
+        stored.iter().find(|own| own.descriptor.generation() > 1).map(|own| own.descriptor.group())
+    }
+
     pub(crate) fn open(&self, network: &TestCluster, id: u64, config: &ClusterConfig) -> Cluster {
         Cluster::open(network.builder(NodeId(id)), config.clone(), self.clone()).expect("the node starts")
     }
@@ -71,6 +80,10 @@ impl PartitionStore for FaultyStore {
     fn sync(&self) -> io::Result<()> {
         let sync_time = self.faults().sync_time;
         std::thread::sleep(sync_time);
+
+        if self.faults().cannot_sync_successor && self.successor().is_some() {
+            return Err(io::Error::other("the disk is gone"));
+        }
         self.inner.sync()
     }
 

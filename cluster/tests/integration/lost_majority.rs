@@ -1,11 +1,13 @@
 //! Recovering some partitions of a running cluster. The simulator adds faults, splits and merges.
 
+use crate::faulty::FaultyStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, spec};
 use raftyard_cluster::recovery::{Condition, PartialRecovery};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection};
 use raftyard_node::NodeId;
+use raftyard_node::errors::Unavailable;
 use std::time::Duration;
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -99,6 +101,31 @@ fn a_range_without_a_copy_starts_empty() {
 
     assert!(fixture.recover().ranges().map(|range| range.condition).eq([Condition::Lost]));
     fixture.assert_values(["1", "1", "1", "", ""]);
+}
+
+#[test]
+fn a_successor_that_is_not_durable_is_neither_started_nor_reported() {
+    let Fixture { simulation, config, nodes, stores } = Fixture::new(Simulation::default(), 3);
+
+    // Node 1 has the only surviving copy of the key "d".
+    let mut store = FaultyStore::default();
+    store.inner = stores[0].clone();
+    simulation.kill(1);
+    let survivor = simulation.open(1, &config, &store);
+    simulation.settled(&survivor, "the restart", |_| true);
+
+    store.faults().cannot_sync_successor = true;
+    LOST.iter().for_each(|node| simulation.kill(node.0));
+
+    nodes[1].recover_partitions(LOST).wait_on(&simulation).unwrap_err();
+    simulation.run_for(Duration::from_secs(5));
+
+    let successor = store.successor().unwrap();
+    let status = survivor.node().group(successor).status().wait_on(&simulation);
+    assert_eq!(status.err(), Some(Unavailable::NoSuchGroup));
+
+    let listed = nodes[1].status().wait_on(&simulation).unwrap().partitions;
+    assert!(listed.iter().all(|partition| partition.descriptor.group() != successor));
 }
 
 #[test]

@@ -15,7 +15,6 @@ use crate::controller::work::Work;
 use crate::local::{LocalGroups, Storage};
 use crate::partition::{INITIAL_POSITION, Members, Phase};
 use crate::reconcile::{Listing, Mismatch, Standing};
-use crate::recovery::CLOCK_BASE;
 use crate::router::{Network, NodeViews};
 use crate::steps::{has_only_voter, has_only_voters_on};
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -135,7 +134,12 @@ impl Replicas {
             Err(_) => return Work::Pending,
         };
 
+        // A recovery notes its partition before it stores the state, so the state must be read first.
         let state = local.state_of(group);
+        if status.is_none() && local.activities().is_unsynced(group) {
+            return Work::Pending;
+        }
+
         let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.node_id()));
         let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
         let placement =
@@ -255,14 +259,6 @@ impl Replicas {
 
         let config =
             GroupConfig { group, configuration: Configuration::clone(&members.configuration), preferred_leader: None };
-
-        // A recovery's partition is visible before it is durable. Unlike a split's child, no log can create it again.
-        let is_recovered = local.hosted(group).is_some_and(|hosted| hosted.record.descriptor.generation >= CLOCK_BASE);
-        let may_be_volatile = is_recovered && local.activities().get(group).parent.is_none();
-        if may_be_volatile && self.storage.unblock(|store| store.sync()).await.is_err() {
-            return Work::Pending;
-        }
-
         match node.adopt_group(config, position).await {
             Ok(()) => {}
             Err(CreateGroupError::Removed { .. }) => return self.remove(group).await,
