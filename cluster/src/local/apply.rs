@@ -353,7 +353,7 @@ impl Applying<'_, '_> {
 
         let reply = self.write_if_new(call, verdict)?;
         if is_new && let Reply::Response(response) = &reply {
-            self.transaction.record_response(group, token, call.key, response);
+            self.transaction.record_response(group, token, call.key, response, call.writes.is_some());
         }
         Ok(reply)
     }

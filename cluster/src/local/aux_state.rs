@@ -210,19 +210,23 @@ pub(super) struct AuxStates {
 
 impl AuxStates {
     pub(super) fn new(loaded: OrderedMap<GroupId, AuxState>, journal: Journal) -> AuxStates {
-        let states = AuxStates::default();
-        states.replace(loaded, journal);
+        let states = AuxStates { journal, ..AuxStates::default() };
+        states.publish(loaded);
         states
     }
 
     pub(super) fn replace(&self, loaded: OrderedMap<GroupId, AuxState>, journal: Journal) {
+        self.publish(loaded);
+        self.journal.replace(journal);
+    }
+
+    fn publish(&self, loaded: OrderedMap<GroupId, AuxState>) {
         let mut by_group = GroupMap::default();
         for (group, state) in loaded {
             by_group.insert(group, Arc::new(SharedAuxState { epoch: state.epoch().into(), state: state.into() }));
         }
 
         self.by_group.store(by_group);
-        self.journal.replace(journal);
     }
 
     pub(super) const fn journal(&self) -> &Journal {

@@ -16,6 +16,7 @@ pub(super) struct Concurrent {
     pub(super) is_full: bool,
     pub(super) on_event: Option<fn()>,
     pub(super) on_sync: Option<Box<dyn Fn() -> io::Result<()> + Send + Sync>>,
+    pub(super) commits_separately: bool,
 }
 
 impl Concurrent {
@@ -27,6 +28,10 @@ impl Concurrent {
 impl PartitionStore for Concurrent {
     fn accepts_concurrent_batches(&self) -> bool {
         true
+    }
+
+    fn commits_partitions_separately(&self) -> bool {
+        self.commits_separately
     }
 
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {

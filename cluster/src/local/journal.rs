@@ -7,6 +7,10 @@
 //!
 //! A head has the number of the first journal record that counts for its partition. Without a head, no record counts.
 //! Concurrent writes share only a counter and a lock-free queue.
+//!
+//! If the store commits partitions separately, each partition numbers and owns its journal records, and deletes them in
+//! the write that updates its image. The node's counter starts above all stored numbers, so the order of the records
+//! stays right if the store later commits all partitions together.
 
 use super::aux_state::{AuxState, Changes};
 use super::records::Key;
@@ -44,6 +48,8 @@ pub(super) struct Journal {
     next: AtomicU64,
     /// The records that no partition holds.
     obsolete: SegQueue<u64>,
+    /// Whether each new record belongs to one partition.
+    is_per_partition: bool,
 }
 
 #[derive(Debug)]
@@ -60,6 +66,9 @@ pub(super) struct StoredDedup {
     /// The first journal record that counts, if the partition has a head.
     first_record: Option<u64>,
     held: Vec<Arc<JournalRecord>>,
+    /// The numbers of the journal records that this partition owns, in ascending order.
+    owned: Vec<u64>,
+    /// The size of this partition's commands in the records that it holds or owns.
     held_bytes: usize,
     /// Whether the tables have a change that the journal cannot express.
     needs_image: bool,
@@ -88,10 +97,15 @@ pub(super) struct JournalWrite {
 pub(super) struct JournalReader {
     pub(super) heads: Vec<(GroupId, Bytes)>,
     pub(super) pages: OrderedMap<(GroupId, u8, u64), Bytes>,
-    pub(super) records: OrderedMap<u64, Bytes>,
+    /// The journal records, by their numbers and the partitions that own them.
+    pub(super) records: OrderedMap<(u64, Option<GroupId>), Bytes>,
 }
 
 impl Journal {
+    pub(super) fn per_partition(self, is_per_partition: bool) -> Journal {
+        Journal { is_per_partition, ..self }
+    }
+
     /// No write may be in flight.
     pub(super) fn replace(&self, loaded: Journal) {
         self.next.fetch_max(loaded.next.into_inner(), Ordering::Relaxed);
@@ -141,9 +155,38 @@ impl StoredDedup {
         }
     }
 
+    /// Makes the current write update the image.
+    pub(super) const fn require_image(&mut self) {
+        self.needs_image = true;
+    }
+
+    /// Updates the image of freshly loaded tables, in a write that deletes all of the node's journal records.
+    pub(super) fn leave_journal(&mut self, group: GroupId, records: &mut Changes) {
+        if !self.held.is_empty() {
+            self.store_image(group, self.next_owned(), records);
+        }
+    }
+
     #[cfg(feature = "simulation")]
     pub(super) const fn uses_journal(&self) -> bool {
-        !self.held.is_empty()
+        !self.held.is_empty() || !self.owned.is_empty()
+    }
+
+    /// Stores new commands in records that the partition owns.
+    fn store_separately(&mut self, group: GroupId, entries: &[u8], records: &mut Changes) {
+        let number = self.next_owned();
+        self.held_bytes += entries.len();
+
+        if self.prefers_image(number, true) {
+            self.store_image(group, number, records);
+        } else {
+            records.insert(Key::PartitionJournal(group, number), Some(encode(&ByteString(entries))));
+            self.owned.push(number);
+        }
+    }
+
+    fn next_owned(&self) -> u64 {
+        self.owned.last().map(|last| last + 1).or(self.first_record).unwrap_or(0)
     }
 
     fn hold(&mut self, record: &Arc<JournalRecord>) {
@@ -158,7 +201,7 @@ impl StoredDedup {
         let Some(age) = self.first_record.and_then(|first| number.checked_sub(first)) else { return true };
 
         // No epoch ends for empty tables, so they would hold their records permanently.
-        if self.needs_image || self.tables.is_empty() || self.held.len() >= HELD_RECORDS_MAX {
+        if self.needs_image || self.tables.is_empty() || self.held.len() + self.owned.len() >= HELD_RECORDS_MAX {
             return true;
         }
 
@@ -188,6 +231,7 @@ impl StoredDedup {
             records.insert(Key::DedupHead(group), None);
         }
 
+        records.extend(self.owned.drain(..).map(|number| (Key::PartitionJournal(group, number), None)));
         self.held_bytes = 0;
         self.needs_image = false;
     }
@@ -239,6 +283,12 @@ impl JournalWrite {
             return;
         }
 
+        if journal.is_per_partition {
+            dedup.store_separately(group, &self.entries, records);
+            self.entries.clear();
+            return;
+        }
+
         // The write holds its partitions already, so the numbers of a partition's writes increase.
         let record =
             self.record.get_or_insert_with(|| JournalRecord::new(journal.next.fetch_add(1, Ordering::Relaxed)));
@@ -287,12 +337,19 @@ impl JournalReader {
             journal.next.fetch_max(first_record, Ordering::Relaxed);
         }
 
-        for (number, value) in self.records {
-            let record = JournalRecord::new(number);
-            replay(&record, &decode::<Bytes>(&value)?, states)?;
+        for ((number, owner), value) in self.records {
+            let entries = decode::<Bytes>(&value)?;
 
-            if record.holders.load(Ordering::Relaxed) == 0 {
-                journal.obsolete.push(number);
+            if let Some(owner) = owner {
+                replay(number, &entries, states, &|_| {})?;
+                states.entry(owner).or_default().dedup.owned.push(number);
+            } else {
+                let record = JournalRecord::new(number);
+                replay(number, &entries, states, &|dedup| dedup.hold(&record))?;
+
+                if record.holders.load(Ordering::Relaxed) == 0 {
+                    journal.obsolete.push(number);
+                }
             }
             journal.next.fetch_max(number.saturating_add(1), Ordering::Relaxed);
         }
@@ -309,21 +366,23 @@ impl JournalReader {
     }
 }
 
+/// Adds the commands of journal record `number` to the tables for which it counts, and calls `hold` with those tables.
 fn replay(
-    record: &Arc<JournalRecord>,
+    number: u64,
     mut entries: &[u8],
     states: &mut OrderedMap<GroupId, AuxState>,
+    hold: &dyn Fn(&mut StoredDedup),
 ) -> io::Result<()> {
     while !entries.is_empty() {
         let ((group, token, key, response), rest): (Entry<'_>, _) =
             postcard::take_from_bytes(entries).map_err(|error| corrupt(&error.to_string()))?;
 
         if let Some(state) = states.get_mut(&group)
-            && state.dedup.first_record.is_some_and(|first| first <= record.number)
+            && state.dedup.first_record.is_some_and(|first| first <= number)
         {
             state.dedup.tables.record(&token, key.0, response.0, state.epoch());
             state.dedup.held_bytes += entries.len() - rest.len();
-            state.dedup.hold(record);
+            hold(&mut state.dedup);
         }
         entries = rest;
     }

@@ -25,6 +25,7 @@ mod metadata;
 mod metered_sink;
 mod monitor;
 mod node_store;
+mod owners;
 pub(crate) mod pacing;
 mod positions;
 mod reads;
@@ -49,7 +50,7 @@ pub(crate) use imports::ImportSink;
 pub(crate) use integrity::Symptom;
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use reads::ShortQuery;
-pub(crate) use records::{Loaded, load as load_records};
+pub(crate) use records::{Key as RecordKey, Loaded, load as load_records};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
 pub(crate) use trails::{Excerpts, Trails};
@@ -157,7 +158,13 @@ impl Local {
 
     pub(crate) fn load_for_replay(own: NodeId, store: Box<dyn PartitionStore>) -> io::Result<(Arc<Local>, Remembered)> {
         let loaded = records::load(store.records()?)?;
-        Local::new(own, true, store, loaded)
+        let (local, remembered) = Local::new(own, true, store, loaded)?;
+
+        // Only a reload converts the records of a store that has changed its kind.
+        if local.writer.commits_separately() {
+            local.writer.invalidate();
+        }
+        Ok((local, remembered))
     }
 
     fn new(
@@ -178,13 +185,15 @@ impl Local {
         let mut routes = Routes::default();
         loaded.table.values().for_each(|hosted| routes.learn_record(&hosted.record));
         let loads = Arc::<Loads>::default();
+        let commits_separately = store.commits_partitions_separately();
         let local = Arc::new_cyclic(|this| Local {
             own,
             writer: Writer::new(
-                AuxStates::new(loaded.aux_states, loaded.journal),
+                AuxStates::new(loaded.aux_states, loaded.journal.per_partition(commits_separately)),
                 loaded.deltas,
                 loaded.owner.is_some(),
                 store.accepts_concurrent_batches(),
+                commits_separately,
             ),
             store,
             has_catalog,

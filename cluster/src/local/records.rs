@@ -72,6 +72,8 @@ pub(crate) enum Key {
     Checked(GroupId),
     /// `Genesis`, if this node is an initial node. The record belongs to format 4.
     Genesis,
+    /// `Bytes`: like `Journal`, but with the commands of only one partition. The record belongs to format 4.
+    PartitionJournal(GroupId, u64),
 }
 
 #[derive(Default)]
@@ -116,7 +118,8 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Staged(group, number) => _ = loaded.aux_state(group).staged.insert(number, decode(&value)?),
             Key::DedupHead(group) => journal.heads.push((group, value)),
             Key::DedupPage(group, kind, number) => _ = journal.pages.insert((group, kind, number), value),
-            Key::Journal(number) => _ = journal.records.insert(number, value),
+            Key::Journal(number) => _ = journal.records.insert((number, None), value),
+            Key::PartitionJournal(group, number) => _ = journal.records.insert((number, Some(group)), value),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => {

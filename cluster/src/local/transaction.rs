@@ -6,6 +6,7 @@
 use super::aux_state::{AuxState, AuxWrite, Changes};
 use super::gate::{Permit, Scope};
 use super::monitor::{Timer, Work};
+use super::owners::owned_range;
 use super::positions::{self, Change};
 use super::records::Key;
 use super::writer::{Access, write_records};
@@ -91,7 +92,7 @@ impl<'a> Transaction<'a> {
     #[inline]
     pub(super) fn reserve_delta(&mut self, partitions: usize) -> io::Result<()> {
         self.positions.reserve(partitions);
-        if self.access != Access::Batch {
+        if self.access != Access::Batch || self.local.writer.commits_separately() {
             return Ok(());
         }
 
@@ -119,14 +120,17 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
         let batch = self.batch.take().map_or_else(|| self.begin_batch(), Ok)?;
-        self.write(|records| batch.commit(records))
+        self.write(|records, is_separable| match is_separable {
+            true => batch.commit_separately(records),
+            false => batch.commit(records),
+        })
     }
 
     /// Like [`commit`](Transaction::commit), but `write` stores the changed records. No batch may be open.
     pub(super) fn commit_with(&mut self, write: impl FnOnce(&[RecordChange]) -> io::Result<()>) -> io::Result<()> {
         self.store_aux_states();
         self.store_shared_records()?;
-        self.write(write)
+        self.write(|records, _| write(records))
     }
 
     #[inline(never)]
@@ -142,8 +146,9 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
 
+        let may_be_packed = !self.local.writer.commits_separately();
         for change in self.partitions.iter().map(position_change) {
-            if positions::decreases(&self.local.partitions(), &change) {
+            if may_be_packed && positions::decreases(&self.local.partitions(), &change) {
                 self.local.writer.unpack(self.local, change.0)?;
                 self.effects.push(Effect::Pack(change.0));
             }
@@ -151,8 +156,10 @@ impl<'a> Transaction<'a> {
         self.local.writer.store_marks(self.local)
     }
 
-    fn write(&mut self, write: impl FnOnce(&[RecordChange]) -> io::Result<()>) -> io::Result<()> {
+    /// `write` receives the changed records, and whether it may commit the part of each owner separately.
+    fn write(&mut self, write: impl FnOnce(&[RecordChange], bool) -> io::Result<()>) -> io::Result<()> {
         let local = self.local;
+        let is_separable = local.writer.commits_separately() && self.is_separable();
         if self.is_store_new() {
             local.writer.note_owner();
             self.records.insert(Key::Owner, Some(encode(&local.own)));
@@ -160,7 +167,8 @@ impl<'a> Transaction<'a> {
         self.prepare_table();
 
         let marks = if self.access == Access::Exclusive { local.integrity.begin_write() } else { None };
-        write_records(local, std::mem::take(&mut self.records), marks, write)?;
+        let is_separable = is_separable && marks.is_none();
+        write_records(local, std::mem::take(&mut self.records), marks, |records| write(records, is_separable))?;
         self.timer.note_write();
         if let Some(aux) = self.aux.take() {
             aux.confirm(local.writer.aux_states());
@@ -171,6 +179,16 @@ impl<'a> Transaction<'a> {
             self.publish_effects();
         }
         Ok(())
+    }
+
+    /// Whether a crash may keep or lose each owner's part of the next write, whatever it keeps of the other owners.
+    fn is_separable(&self) -> bool {
+        let restructures = self.partitions.iter().any(|(group, new)| {
+            let Some((old, new)) = self.local.hosted(*group).zip(new.as_ref()) else { return true };
+            owned_range(&old.record) != owned_range(&new.record) || old.is_detached != new.is_detached
+        });
+
+        !restructures && !self.is_store_new() && self.records.keys().all(|key| key.is_separable())
     }
 
     /// Adds the records of all changed positions, and announces the changes to concurrent reads.
@@ -191,10 +209,10 @@ impl<'a> Transaction<'a> {
         let table = self.local.partitions();
         let writer = &self.local.writer;
 
-        let is_exclusive = self.access == Access::Exclusive;
+        let may_pack = self.access == Access::Exclusive && !writer.commits_separately();
         let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
         let mut is_checkpoint = false;
-        if is_exclusive {
+        if may_pack {
             let mut deltas = writer.deltas();
             is_checkpoint = has_decrease || deltas.is_checkpoint_due(writer.accepts_concurrent_batches());
             self.delta = if is_checkpoint { None } else { deltas.reserve(self.positions.len()) };
@@ -214,7 +232,7 @@ impl<'a> Transaction<'a> {
                 deltas.delete_all(&mut self.records);
             }
         }
-        positions::store(&table, &self.positions, is_exclusive, &mut self.records);
+        positions::store(&table, &self.positions, may_pack, &mut self.records);
     }
 
     fn publish_partitions(&mut self) {
@@ -397,12 +415,24 @@ impl<'a> Transaction<'a> {
         aux.with(states, group, &mut self.records, |state, _, records| change(state, records))
     }
 
-    /// Remembers the response to an exactly-once command.
-    pub(super) fn record_response(&mut self, group: GroupId, token: &Token, key: &[u8], response: &[u8]) {
+    /// Remembers the response to an exactly-once command. Only a [checked](crate::Request::is_checked) command proves
+    /// that the node will not return to release 0.1.5, which cannot read the journal records that a partition owns.
+    pub(super) fn record_response(
+        &mut self,
+        group: GroupId,
+        token: &Token,
+        key: &[u8],
+        response: &[u8],
+        is_checked: bool,
+    ) {
+        let needs_image = !is_checked && self.local.writer.commits_separately();
         let states = self.local.writer.aux_states();
         let aux = self.aux.get_or_insert_default();
         aux.with(states, group, &mut self.records, |state, journal, _| {
-            journal.record(group, state, token, key, response)
+            journal.record(group, state, token, key, response);
+            if needs_image {
+                state.dedup.require_image();
+            }
         });
     }
 

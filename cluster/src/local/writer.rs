@@ -8,7 +8,7 @@ use super::aux_state::{AuxStates, Changes};
 use super::deltas::{Deltas, SharedDeltas};
 use super::gate::{Gate, Permit, Scope};
 use super::monitor::Work;
-use super::{Local, Row, Table, records};
+use super::{Loaded, Local, Row, Table, owners, records};
 use crate::codec::encode;
 use crate::lock::{lock, try_lock};
 use crate::partition::Phase;
@@ -28,6 +28,7 @@ pub(super) struct Writer {
     /// Held while the store handles the event of a write.
     events: Mutex<()>,
     accepts_concurrent_batches: bool,
+    commits_separately: bool,
     aux_states: AuxStates,
     /// It is locked after the table.
     deltas: SharedDeltas,
@@ -51,12 +52,14 @@ impl Writer {
         deltas: Deltas,
         has_owner: bool,
         accepts_concurrent_batches: bool,
+        commits_separately: bool,
     ) -> Writer {
         Writer {
             gate: Gate::default(),
             shared_records: Mutex::default(),
             events: Mutex::default(),
             accepts_concurrent_batches,
+            commits_separately,
             aux_states,
             deltas: SharedDeltas::new(deltas),
             has_owner: has_owner.into(),
@@ -66,6 +69,11 @@ impl Writer {
 
     pub(super) const fn accepts_concurrent_batches(&self) -> bool {
         self.accepts_concurrent_batches
+    }
+
+    /// Whether the store commits partitions separately, so that no record may describe several partitions.
+    pub(super) const fn commits_separately(&self) -> bool {
+        self.commits_separately
     }
 
     pub(super) const fn aux_states(&self) -> &AuxStates {
@@ -131,7 +139,7 @@ impl Writer {
     #[cold]
     fn reload(&self, local: &Local) -> io::Result<()> {
         let mut timer = local.monitor.time(Work::Transaction);
-        let loaded = records::load(local.store.records()?)?;
+        let loaded = self.load_records(local)?;
 
         self.aux_states.replace(loaded.aux_states, loaded.journal);
         *self.deltas() = loaded.deltas;
@@ -149,6 +157,20 @@ impl Writer {
         events.iter().for_each(|event| self.notify(local, event));
         timer.would_fail = false;
         Ok(())
+    }
+
+    /// Reads the records. If the store commits partitions separately, first converts any records of the other kind.
+    fn load_records(&self, local: &Local) -> io::Result<Loaded> {
+        let stored = local.store.records()?;
+        let mut conversion = if self.commits_separately { owners::delete_packed(&stored) } else { Changes::new() };
+        let loaded = records::load(stored)?;
+        if conversion.is_empty() {
+            return Ok(loaded);
+        }
+
+        owners::store_unpacked(loaded, &mut conversion);
+        write_records(local, conversion, None, |records| local.store.begin()?.commit(records))?;
+        records::load(local.store.records()?)
     }
 
     /// Passes the event of a write to the store, which may rely on receiving one such event at a time.

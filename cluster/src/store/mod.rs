@@ -23,7 +23,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// All methods may block. Only one batch or snapshot is being written at a time, unless the store
 /// [accepts concurrent batches](PartitionStore::accepts_concurrent_batches). The other methods may run concurrently with a write.
 /// After a crash, the store may have lost its latest unsynced writes. It must never keep part of a batch, or keep a batch
-/// although it has lost a batch that was committed before.
+/// although it has lost a batch that was committed before. A store can relax these two rules for most writes by
+/// [committing partitions separately](PartitionStore::commits_partitions_separately).
 ///
 /// # Errors
 /// An error means that the storage has failed, and Raftyard stops the affected replicas. There are two exceptions,
@@ -70,6 +71,20 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// [`PartitionSink::finish`] and a batch that clears a range count as batches too, and then delay only their own
     /// partition. There can thus be more writes in flight than cores. The default returns false.
     fn accepts_concurrent_batches(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the store commits each partition separately, as it does if it has one file per partition.
+    /// Raftyard then packs no state of several partitions into one record, and ends most batches with
+    /// [`WriteBatch::commit_separately`], which need only be atomic and ordered within each partition.
+    ///
+    /// The rules for [`WriteBatch::commit`] and [`PartitionSink::finish`] do not change. Raftyard uses them for the
+    /// rare writes that involve several [owners](RecordChange::partition) or depend on another owner, such as a split,
+    /// a merge, an installation or a removal. [`RecordChange::range`] shows which keys each partition then has.
+    ///
+    /// The result may differ between two starts of a node. If it changes to true, the node converts its records in one
+    /// write. The default returns false, which needs fewer records per batch.
+    fn commits_partitions_separately(&self) -> bool {
         false
     }
 
@@ -280,6 +295,21 @@ pub trait WriteBatch {
 
     /// Writes the batch together with `records`. The write must be visible when this returns, but need not be fsynced.
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()>;
+
+    /// Like [`commit`](WriteBatch::commit), but each owner's *part* of the batch may be a separate atomic write. A
+    /// partition's part has its commands, a cleared range within its keys, and the records that it
+    /// [owns](RecordChange::partition). The node's part has the other records. Such a batch never creates or deletes a
+    /// partition, and never changes a partition's range.
+    ///
+    /// After a crash, each owner may have lost a different number of its latest unsynced parts. A part keeps its order
+    /// only with the other parts of its owner, and with every `commit` and [`finish`](PartitionSink::finish) that does
+    /// not overlap with it in time. After an error, any of the parts may have been committed.
+    ///
+    /// Raftyard calls this only if the store [opts in](PartitionStore::commits_partitions_separately). The default
+    /// calls `commit`, so a wrapper that does not forward this method is slower, but still correct.
+    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.commit(records)
+    }
 }
 
 /// A change to one of Raftyard's records. A write changes each record at most once.

@@ -32,7 +32,7 @@ impl Applying<'_, '_> {
         cleared.inspect_err(|error| self.note_failed_command(error, position.index))?;
 
         let response = encode(&part.end);
-        self.transaction.record_response(group, token, &range.start, &response);
+        self.transaction.record_response(group, token, &range.start, &response, false);
 
         self.hosted.position = position;
         self.save();
