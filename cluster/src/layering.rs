@@ -13,13 +13,13 @@ const LAYERS: &[&[&str]] = &[
     &["config", "previous_release", "routes"],
     &["settings"],
     &["catalog", "context", "testing"],
-    &["conformance", "migrate"],
+    &["migrate"],
     // The decisions of the catalog's leader.
     &["scheduler"],
     &["health"],
     // The state in this node's store.
     &["local"],
-    &["recovery", "router", "startup"],
+    &["conformance", "recovery", "router", "startup"],
     // The background work.
     &["controller", "requests", "service", "tasks"],
     &["backup", "partitioned_node", "status"],

@@ -22,6 +22,7 @@ mod concurrency;
 mod groups;
 mod history;
 mod instance;
+mod layout;
 mod outcome;
 mod partitions;
 mod ranges;

@@ -1,6 +1,7 @@
 //! Drives a [`PartitionStore`] as a cluster does.
 
 use super::instance::{Capture, Instance, Responses, Sink};
+use super::layout;
 use super::outcome::{Checked, Rule, blame, quote, require};
 use super::workload::{Call, Part, Shard, range_of};
 use crate::erased::OrderedMap;
@@ -44,7 +45,11 @@ impl Instance for Partitions {
         before_commit();
 
         let records: Vec<_> = parts.iter().flat_map(|part| records_at(part.shard, part.offsets.end)).collect();
-        batch.commit(&records)?;
+        if self.0.commits_partitions_separately() {
+            batch.commit_separately(&records)?;
+        } else {
+            batch.commit(&records)?;
+        }
         Ok(responses)
     }
 
@@ -59,9 +64,13 @@ impl Instance for Partitions {
             stored.insert(key, value);
         }
 
+        if self.0.commits_partitions_separately() {
+            layout::take(&mut stored, shards)?;
+        }
+
         let mut offsets = Vec::new();
         for shard in shards {
-            let offset = stored.get(&[shard.number as u8][..]).and_then(|value| value.first());
+            let offset = stored.get(&shard.record_keys[0]).and_then(|value| value.first());
             let offset = offset.map_or(0, |offset| shard.log.len().min(usize::from(*offset)));
 
             for RecordChange { key, value } in records_at(shard, offset) {
@@ -171,17 +180,14 @@ pub(super) fn descriptor(shard: &Shard) -> Descriptor {
     Descriptor { group: shard.group, range: shard.range.clone(), generation: 1, next: None }
 }
 
-/// Returns the records of a shard. The first record has the shortest key and stores the offset. The second record has
-/// the longest key, and is in turn absent, empty and large.
+/// Returns the records of a shard. The first record stores the offset. The second record is in turn absent, empty and
+/// large.
 fn records_at(shard: &Shard, offset: usize) -> [RecordChange; 2] {
-    let number = shard.number as u8;
+    let [short_key, long_key] = shard.record_keys.clone();
     let value = |length| Bytes::from(vec![offset as u8; length]);
 
     [
-        RecordChange { key: vec![number].into(), value: (offset > 0).then(|| value(1)) },
-        RecordChange {
-            key: vec![u8::MAX - number; 32].into(),
-            value: [None, Some(0), Some(5000)][offset % 3].map(value),
-        },
+        RecordChange { key: short_key, value: (offset > 0).then(|| value(1)) },
+        RecordChange { key: long_key, value: [None, Some(0), Some(5000)][offset % 3].map(value) },
     ]
 }

@@ -140,7 +140,10 @@ pub(super) fn clear_in_parts(store: &dyn PartitionStore, shard: &Shard) -> Check
 
     for part in part_with_longest_bounds(shard).into_iter().chain(parts_of(shard)) {
         let mut batch = store.begin()?;
-        if let Err(error) = batch.clear(&part).and_then(|()| batch.commit(&[])) {
+        let cleared = batch.clear(&part).and_then(|()| {
+            if store.commits_partitions_separately() { batch.commit_separately(&[]) } else { batch.commit(&[]) }
+        });
+        if let Err(error) = cleared {
             let problem = format!("clearing {} has failed: {error}", describe_range(&part));
             return Err(Failure { rule: Some(Rule::Removal), problem });
         }

@@ -3,6 +3,7 @@
 use super::groups::{Engines, Groups};
 use super::history::History;
 use super::instance::{Instance, Kind, Storage};
+use super::layout;
 use super::outcome::{Checked, Failure, Rule, blame, require};
 use super::partitions::Partitions;
 use super::ranges::pairs_in;
@@ -26,6 +27,10 @@ pub(super) struct Replica<'a> {
     durable: Vec<usize>,
     /// The writes of a store that a crash may undo.
     history: History,
+    /// The offsets at the last fsync, installation or removal. A crash that keeps a later write keeps these offsets.
+    ordered: Vec<usize>,
+    /// Whether the store had two merged shards when it was opened.
+    pub(super) was_merged: bool,
     /// False for engines in memory.
     pub(super) has_positions: bool,
 }
@@ -40,6 +45,11 @@ impl<'a> Replica<'a> {
             Storage::Engines(factory) => Box::new(Engines::open(Arc::clone(factory), &workload.shards)?),
         };
 
+        let was_merged = match &storage {
+            Storage::Partitions(store) if workload.is_separate => layout::divide(&**store, &workload.shards)?,
+            _ => false,
+        };
+
         let stored = instance.offsets(&workload.shards)?;
         let has_positions = stored.is_some();
         let offsets = stored.unwrap_or_else(|| vec![0; workload.shards.len()]);
@@ -52,8 +62,10 @@ impl<'a> Replica<'a> {
             workload,
             reference,
             durable: offsets.clone(),
+            ordered: offsets.clone(),
             offsets,
             history,
+            was_merged,
             has_positions,
         })
     }
@@ -105,13 +117,19 @@ impl<'a> Replica<'a> {
 
         // A `Store` may write each group's part of a batch separately.
         let is_atomic = is_one_batch && self.workload.kind == Kind::Partitions;
-        self.history.push(if is_atomic { &self.offsets } else { &before }, &self.offsets);
+        let lowest = match (self.workload.is_separate, is_atomic) {
+            (true, _) => &self.ordered,
+            (false, true) => &self.offsets,
+            (false, false) => &before,
+        };
+        self.history.push(lowest, &self.offsets);
     }
 
     /// Records an installation or a removal, which is durable at once for a group.
     pub(super) fn record_replacement(&mut self, shards: Range<usize>, offsets: &[usize]) -> Checked {
         self.offsets[shards.clone()].copy_from_slice(offsets);
         self.durable[shards].copy_from_slice(offsets);
+        self.ordered.clone_from(&self.offsets);
         self.history.push(&self.offsets, &self.offsets);
 
         if self.workload.kind == Kind::Store { self.sync() } else { Ok(()) }
@@ -129,6 +147,7 @@ impl<'a> Replica<'a> {
             }
             self.history.push(&self.offsets, &self.offsets);
         }
+        self.ordered = before.iter().zip(&self.offsets).map(|(before, after)| *before.min(after)).collect();
     }
 
     pub(super) fn sync(&mut self) -> Checked {
@@ -139,6 +158,7 @@ impl<'a> Replica<'a> {
 
     pub(super) fn record_sync(&mut self) {
         self.history = History::new(&self.offsets);
+        self.ordered.clone_from(&self.offsets);
     }
 
     /// Checks that a reopened instance is in a state that `history` allows. A lost durable write breaks `rule`.

@@ -7,7 +7,7 @@ use super::replica::Replica;
 use super::steps::{Action, Step};
 use super::transfer::Transfer;
 use super::workload::{Call, Part, Shard, Workload, range_of};
-use super::{Fixture, concurrency, partitions, ranges};
+use super::{Fixture, concurrency, layout, partitions, ranges};
 use crate::store::PartitionStore;
 use crate::store::error::StoreErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,6 +93,7 @@ impl<'a> Run<'a> {
             Remove | RemoveInParts => self.remove(step),
             Fsync => self.sync(step),
             Reopen | ReopenEngines | LosePower => self.restart(step),
+            LosePowerInMerge | LosePowerInSplit => self.restructure(step),
             Capture => self.capture(step),
             ReceiveChunk | ReceiveAll | DropSink | Install => self.receive(step),
             Inspect | CheckMiddle => self.inspect(step),
@@ -286,10 +287,46 @@ impl<'a> Run<'a> {
         replica.check_all_data()
     }
 
+    fn restructure(&mut self, step: &Step) -> Checked {
+        let shards = &self.workload.shards;
+        let left = step.shards.start;
+        if left + 1 == shards.len() {
+            return Ok(());
+        }
+        let name = self.workload.describe(&shards[left..left + 2]);
+
+        self.announce(step, Rule::AtomicWrites, &format!("merge the two partitions of {name}"));
+        let right = &shards[left + 1];
+        let responses = self.replica(step).read(right)?;
+        layout::merge(self.partition_store(step), shards, left)?;
+
+        let found = self.replica(step).read(&right.absorbed_by(&shards[left]))?;
+        require!(found == responses, None, "the merged partition lacks the data of its right half");
+
+        if step.action == Action::LosePowerInSplit {
+            self.announce(step, Rule::AtomicWrites, &format!("sync, and split {name} again"));
+            self.replica_mut(step).sync()?;
+            layout::divide(self.partition_store(step), shards)?;
+        }
+
+        // Opening an instance splits the shards again, but a fixture without power failures does not reopen it.
+        let offsets = self.replica(step).offsets.clone();
+        self.restart(&Step { action: Action::LosePower, ..step.clone() })?;
+        layout::divide(self.partition_store(step), shards)?;
+
+        let replica = self.replica(step);
+        require!(
+            !replica.was_merged || replica.offsets == offsets,
+            Rule::AtomicWrites,
+            "the store has kept a merge although it has lost an earlier write"
+        );
+        self.check(step)
+    }
+
     fn capture(&mut self, step: &Step) -> Checked {
         let is_group = self.workload.kind != Kind::Partitions;
         let first = step.shards.start;
-        let shards = if is_group { first..first + 1 } else { step.shards.clone() };
+        let shards = if is_group || self.workload.is_separate { first..first + 1 } else { step.shards.clone() };
 
         let is_in_flight = self.transfers.iter().any(|transfer| transfer.overlaps(&shards));
         if is_in_flight || (is_group && self.replica(step).offsets[first] == 0) {
@@ -418,6 +455,10 @@ impl<'a> Run<'a> {
 
     fn shards(&self, step: &Step) -> &'a [Shard] {
         &self.workload.shards[step.shards.clone()]
+    }
+
+    fn partition_store(&self, step: &Step) -> &dyn PartitionStore {
+        self.replica(step).partition_store().expect("only a partition store gets this step")
     }
 
     fn replica(&self, step: &Step) -> &Replica<'a> {

@@ -29,6 +29,10 @@ pub(super) enum Action {
     /// Reopens the engines, but keeps their factory.
     ReopenEngines,
     LosePower,
+    /// Merges a shard with its right neighbour, and loses power.
+    LosePowerInMerge,
+    /// Merges the same shards durably, splits them again, and loses power.
+    LosePowerInSplit,
     /// Takes a snapshot for the other instance.
     Capture,
     ReceiveChunk,
@@ -101,6 +105,9 @@ pub(super) fn sequences(workload: &Workload, random: &mut Random) -> Vec<Vec<Ste
     };
     let mut all: Vec<Vec<Step>> = fixed.iter().map(|script| script.iter().cloned().map(step).collect()).collect();
 
+    if workload.profile == Profile::Small && workload.is_separate {
+        all.push(SEPARATE_CRASHES.iter().cloned().map(step).collect());
+    }
     if workload.profile == Profile::Small {
         all.extend((0..RANDOM_SEQUENCES).map(|_| (0..RANDOM_STEPS).map(|_| random_step(shards, random)).collect()));
     }
@@ -240,6 +247,27 @@ const CRASHES_WITH_SNAPSHOTS: Script = &[
     (B, ReceiveAll, 3..4, 1),
     (B, LosePower, ALL, 1),
     (B, Reopen, ALL, 1),
+];
+
+/// For a store that commits partitions separately. The steps before each crash write different amounts to the shards.
+const SEPARATE_CRASHES: Script = &[
+    (A, Write, ALL, 3),
+    (A, LosePowerInSplit, 0..1, 1),
+    (A, Write, ALL, 1),
+    (A, LosePowerInMerge, 1..2, 1),
+    (A, Write, 0..3, 1),
+    (A, Write, 0..2, 1),
+    (A, LosePowerInMerge, 0..1, 1),
+    (A, Write, ALL, 1),
+    (A, LosePowerInSplit, 2..3, 1),
+    // A removal keeps its order with the batches of the other shards.
+    (A, Write, 0..1, 1),
+    (A, Remove, 3..4, 1),
+    (A, LosePower, ALL, 1),
+    (A, Remove, 2..3, 1),
+    (A, Write, 0..1, 1),
+    (A, Write, 0..1, 1),
+    (A, LosePower, ALL, 1),
 ];
 
 const CONCURRENCY: Script = &[

@@ -5,6 +5,8 @@ use super::Fixture;
 use super::instance::{Kind, Storage};
 use super::outcome::{Checked, Rule, quote, require};
 use super::ranges::unit_start;
+use crate::codec::encode;
+use crate::local::RecordKey;
 use crate::range::KeyRange;
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -18,6 +20,8 @@ const LARGE_KEYS: u64 = 2200;
 const QUERIES_MAX: usize = 16;
 /// The ids differ in their low and in their high bytes, and the decimal text of one is a prefix of another's.
 const GROUPS: [u64; 4] = [1, 10, 257, (1 << 32) + 1];
+/// The same for a store that commits partitions separately. Group 1 is the catalog, whose records the node owns.
+const SEPARATE_GROUPS: [u64; 4] = [2, 20, 258, (1 << 32) + 2];
 
 /// Keys that are prefixes or neighbours of each other, or that equal the keys of the kit's records.
 const EDGE_KEYS: [&[u8]; 14] = [
@@ -66,6 +70,8 @@ pub(super) enum Profile {
 
 pub(super) struct Workload {
     pub(super) kind: Kind,
+    /// Whether the storage is a partition store that commits partitions separately.
+    pub(super) is_separate: bool,
     pub(super) profile: Profile,
     /// The ranges of partitions are adjacent, and cover all keys.
     pub(super) shards: Vec<Shard>,
@@ -75,6 +81,8 @@ pub(super) struct Shard {
     pub(super) number: usize,
     pub(super) group: GroupId,
     pub(super) range: KeyRange,
+    /// The keys of a partition's records. The first key is short, and the second key is long.
+    pub(super) record_keys: [Bytes; 2],
     pub(super) queries: Vec<Call>,
     pub(super) log: Vec<Entry>,
 }
@@ -109,6 +117,7 @@ impl Workload {
         random: &mut Random,
     ) -> Checked<Workload> {
         let kind = storage.kind();
+        let is_separate = matches!(storage, Storage::Partitions(store) if store.commits_partitions_separately());
         let key_count = if profile == Profile::Large { LARGE_KEYS } else { 20 };
         let keys = Vec::from_iter((0..key_count).map(&*fixture.key).collect::<BTreeSet<_>>());
 
@@ -126,9 +135,15 @@ impl Workload {
             let queried = keys.iter().rev().step_by(keys.len().div_ceil(QUERIES_MAX));
             let queries = queried.map(|key| Call::query(fixture, key)).collect();
             let log = generate_log(fixture, kind, profile, &keys, random);
-            shards.push(Shard { number, group: GroupId(GROUPS[number]), range, queries, log });
+            let group = GroupId(if is_separate { SEPARATE_GROUPS[number] } else { GROUPS[number] });
+            let record_keys = if is_separate {
+                [RecordKey::Position(group), RecordKey::DedupPage(group, 0, u64::MAX)].map(|key| encode(&key))
+            } else {
+                [vec![number as u8], vec![u8::MAX - number as u8; 32]].map(Bytes::from)
+            };
+            shards.push(Shard { number, group, range, record_keys, queries, log });
         }
-        Ok(Workload { kind, profile, shards })
+        Ok(Workload { kind, is_separate, profile, shards })
     }
 
     pub(super) fn describe(&self, shards: &[Shard]) -> String {
@@ -219,6 +234,18 @@ pub(super) fn describe_range(range: &KeyRange) -> String {
 }
 
 impl Shard {
+    /// Returns a shard that sends this shard's queries to the partition of `target`.
+    pub(super) fn absorbed_by(&self, target: &Shard) -> Shard {
+        Shard {
+            number: self.number,
+            group: target.group,
+            range: self.range.clone(),
+            record_keys: self.record_keys.clone(),
+            queries: self.queries.clone(),
+            log: Vec::new(),
+        }
+    }
+
     pub(super) fn position(&self, offset: usize) -> LogPosition {
         self.log[..offset].last().map(|entry| entry.position).unwrap_or_default()
     }

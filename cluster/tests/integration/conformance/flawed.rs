@@ -72,7 +72,7 @@ pub(super) enum Flaw {
     DestroysWithoutSync,
 }
 
-type Pairs = BTreeMap<Bytes, u64>;
+pub(super) type Pairs = BTreeMap<Bytes, u64>;
 
 #[derive(Clone, Default)]
 struct State {
@@ -414,7 +414,7 @@ impl PartitionSink for Sink {
     }
 }
 
-fn encode(pairs: impl Iterator<Item = (Bytes, u64)>) -> Bytes {
+pub(super) fn encode(pairs: impl Iterator<Item = (Bytes, u64)>) -> Bytes {
     let mut bytes = Vec::new();
 
     for (key, value) in pairs {
@@ -426,7 +426,7 @@ fn encode(pairs: impl Iterator<Item = (Bytes, u64)>) -> Bytes {
 }
 
 /// Ignores an incomplete pair at the end.
-fn decode(mut bytes: &[u8]) -> Pairs {
+pub(super) fn decode(mut bytes: &[u8]) -> Pairs {
     let next = || {
         let (value, rest) = bytes.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;

@@ -2,17 +2,25 @@
 //!
 //! Set `RAFTYARD_KIT_SEEDS` to run more seeds.
 
+mod files;
 mod flawed;
 mod groups;
 
+use files::{FileFlaw, FileStore};
 use flawed::Flaw::*;
 use flawed::{Disks, Flaw};
 use groups::Groups;
+use raftyard_cluster::Cluster;
 use raftyard_cluster::conformance::{Fixture, Rule};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::machine::Engine;
-use raftyard_node::{Commands, Responses};
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Commands, NodeId, Responses};
+use raftyard_testkit::eventually;
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -56,6 +64,17 @@ fn fixture(kind: Kind, flaw: Flaw, lost_writes: usize) -> Fixture {
     })
 }
 
+/// Returns the fixture of a store with one file per partition.
+fn file_fixture(flaw: Option<FileFlaw>) -> Fixture {
+    let stores = Arc::new(Mutex::new(BTreeMap::<PathBuf, FileStore>::new()));
+    let open = move |directory: &Path| {
+        Ok(stores.lock().unwrap().entry(directory.to_owned()).or_insert_with(|| FileStore::new(flaw)).clone())
+    };
+
+    let fixture = Fixture::partition_store(open.clone()).timeout(Duration::MAX);
+    fixture.lose_power(move |directory| open(directory).map(|store| store.lose_power()))
+}
+
 fn in_memory() -> Fixture {
     Fixture::partition_store(|_| Ok(MemoryStore::default())).in_memory()
 }
@@ -80,6 +99,56 @@ fn correct_storage_passes_every_check() {
         let lost_writes = [1, 2, usize::MAX, 3][seed as usize % 4];
         let report = fixture(*kind, Flawless, lost_writes).check(seed).unwrap();
         assert!(report.skipped.is_empty(), "{kind:?}: {report}");
+    }
+}
+
+#[test]
+fn a_store_with_one_file_per_partition_passes_every_check() {
+    for seed in seeds() {
+        let report = file_fixture(None).check(seed).unwrap();
+        assert!(report.skipped.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn files_that_tear_or_reorder_writes_are_rejected() {
+    use FileFlaw::*;
+
+    for flaw in [HasNoRedoLog, OvertakesOtherFiles, TearsParts, MovesNoKeys] {
+        for seed in seeds() {
+            let violation = file_fixture(Some(flaw)).check(seed).expect_err(&format!("{flaw:?}"));
+            assert_eq!(violation.rule, Rule::AtomicWrites, "{flaw:?}: {violation}");
+        }
+    }
+}
+
+#[test]
+fn a_cluster_with_one_file_per_partition_applies_each_command_once_across_power_failures() {
+    let (network, store) = (TestCluster::new(1), FileStore::default());
+    let open = || Cluster::open(network.builder(NodeId(1)), crate::config(1, "t"), store.clone()).unwrap();
+    let mut node = open();
+
+    for round in 1..=6 {
+        let route = |key: &[u8]| eventually("a route", || node.route(key));
+        for key in ["a", "n", "z"] {
+            node.propose_with_id(format!("{key}{round}"), key, "1").wait().unwrap();
+        }
+
+        if round % 2 == 1 {
+            node.split(&route(b"a"), "m").wait().unwrap();
+        } else {
+            node.merge(&route(b"a"), &route(b"n")).wait().unwrap();
+        }
+        node.propose_exactly_once("n", "1").wait().unwrap();
+
+        network.lose_power(node.into_node());
+        store.lose_power();
+        node = open();
+
+        for (key, value) in [("a", round), ("n", 2 * round), ("z", round)] {
+            node.propose_with_id(format!("{key}{round}"), key, "1").wait().unwrap();
+            assert_eq!(node.read(key, "").wait().unwrap(), value.to_string(), "{key} in round {round}");
+        }
     }
 }
 
