@@ -154,6 +154,8 @@ pub enum Bug {
     DeltaOverwritten = 211,
     UnpackedPositionKept = 212,
     ConcurrentWriteStoresBlock = 213,
+    SplitCommittedSeparately = 214,
+    MergeCommittedSeparately = 215,
     SyncCoversLaterBatch = 220,
     SerialBatchesOverlap = 221,
     ReadBeforeEntriesApplied = 222,

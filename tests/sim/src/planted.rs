@@ -338,6 +338,10 @@ registry! {
     UnpackedPositionKept: test,
     /// A concurrent write also stores the positions of the other partitions in its block.
     ConcurrentWriteStoresBlock: simulator,
+    /// A store that commits partitions separately may keep only one half of a split.
+    SplitCommittedSeparately: simulator,
+    /// A store that commits partitions separately may keep a merge only for its target, or only for its source.
+    MergeCommittedSeparately: simulator,
     /// A sync of a store also covers the batches that were committed after it had started.
     SyncCoversLaterBatch: simulator,
     /// The batches of two cores overlap, although the store does not accept concurrent batches.

@@ -4,8 +4,9 @@ use super::Partitions;
 use super::flaws::is_hidden;
 use super::life::Story;
 use super::lost_majority::Loss;
+use super::parts::has_aimed_crashes;
 use super::store::Unchecked;
-use crate::world::World;
+use crate::world::{Event, World};
 use bytes::Bytes;
 use raftyard_cluster::simulation::{DedupTables, StoredPartition, stored_catalog_members, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
@@ -13,6 +14,9 @@ use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, Raft, ReplicaId, R
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CATALOG: GroupId = GroupId(1);
+/// The shares of a node's splits and of its merges that a crash follows at once. Merges are much rarer.
+const SPLIT_CRASH_PERCENT: u64 = 10;
+const MERGE_CRASH_PERCENT: u64 = 60;
 
 type Pairs = Vec<(Bytes, Bytes)>;
 
@@ -296,6 +300,14 @@ impl World {
             let (range, old) = (new.descriptor.range(), before.get(group));
             let has_shrunk =
                 old.is_some_and(|old| range.end.as_ref().is_some_and(|end| old.descriptor.range().contains(end)));
+            let is_resized = old.is_some_and(|old| old.descriptor.range() != range);
+            if is_resized && !is_snapshot {
+                match has_shrunk {
+                    true => self.maybe_crash_soon(node, SPLIT_CRASH_PERCENT, "crash during a split"),
+                    false => self.maybe_crash_soon(node, MERGE_CRASH_PERCENT, "crash during a merge"),
+                }
+            }
+
             match old {
                 None if !is_snapshot => self.coverage.record("partition created"),
                 Some(_) if !new.owns_keys => {
@@ -310,6 +322,16 @@ impl World {
                 }
                 _ => {}
             }
+        }
+    }
+
+    /// Crashes a node that has just written a split or a merge, probably before it has synced that write.
+    fn maybe_crash_soon(&mut self, node: usize, percent: u64, class: &'static str) {
+        let may_crash = has_aimed_crashes(self.partitions.seed) && self.in_storm && !self.shape.scripted;
+        if may_crash && self.rng.chance(percent) {
+            self.coverage.record(class);
+            let delay = self.rng.micros(1, 100);
+            self.after(delay, Event::QuickRestart { node });
         }
     }
 

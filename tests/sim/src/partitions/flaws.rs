@@ -180,6 +180,10 @@ impl PartitionStore for FlawedStore {
         self.0.accepts_concurrent_batches()
     }
 
+    fn commits_partitions_separately(&self) -> bool {
+        self.0.commits_partitions_separately()
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         let snapshot = self.0.snapshot(range)?;
 
@@ -233,5 +237,9 @@ impl WriteBatch for Batch<'_> {
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
         self.batch.commit(records)
+    }
+
+    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.batch.commit_separately(records)
     }
 }

@@ -54,13 +54,20 @@ pub(crate) struct Installation {
     config: ClusterConfig,
     is_previous_release: bool,
     has_run_current_release: bool,
+    may_commit_separately: bool,
     /// Whether the node has the store of another cluster.
     pub(super) is_foreign: bool,
 }
 
 impl Installation {
-    pub(super) const fn new(config: ClusterConfig) -> Installation {
-        Installation { config, is_previous_release: false, has_run_current_release: false, is_foreign: false }
+    pub(super) const fn new(config: ClusterConfig, seed: u64) -> Installation {
+        Installation {
+            config,
+            is_previous_release: false,
+            has_run_current_release: false,
+            may_commit_separately: super::parts::has_separate_commits(seed),
+            is_foreign: false,
+        }
     }
 }
 
@@ -68,7 +75,7 @@ impl SimNode {
     /// Reads the store, before the cores open. If the store rejects a downgrade, the operator installs the current release again.
     pub(crate) fn prepare_cluster(&mut self, rng: &mut Rng) -> Option<PreparedCluster> {
         let (installation, store) = (self.installation.as_mut()?, self.machines.lock().store.clone());
-        store.choose_concurrency(rng);
+        store.choose_kind(installation.may_commit_separately, rng);
         let setup = NodeSetup {
             id: self.id,
             entry_bytes_max: self.options.entry_bytes_max.min(4 << 10),
@@ -158,7 +165,7 @@ impl World {
                 _ => {}
             }
             let is_previous_release = story == Story::MixedReleases && rng.chance(80);
-            node.installation = Some(Installation { is_previous_release, ..Installation::new(config) });
+            node.installation = Some(Installation { is_previous_release, ..Installation::new(config, seed) });
         }
         if story == Story::Adopted {
             let data = self.make_old_data();
@@ -201,7 +208,8 @@ impl World {
         old.initial_nodes.iter().zip(stores).for_each(|(spec, store)| bootstrap_store(spec.id, &old, store));
         recover(&recovered, stores).expect("the stores have partitions");
         // The checks and the operator treat the node like one whose disk is lost.
-        (node.installation, node.lost) = (Some(Installation { is_foreign: true, ..Installation::new(config) }), true);
+        (node.installation, node.lost) =
+            (Some(Installation { is_foreign: true, ..Installation::new(config, self.partitions.seed) }), true);
         self.coverage.record("node with a foreign store");
     }
 

@@ -18,6 +18,7 @@ mod life;
 mod load;
 mod lost_majority;
 mod overlaps;
+mod parts;
 mod ranges;
 mod recovery;
 mod rollbacks;
@@ -33,6 +34,7 @@ pub use corruption::CORRUPTION_CLASSES;
 pub(crate) use life::Installation;
 pub use load::LOAD_CLASSES;
 pub use lost_majority::RECOVERY_CLASSES;
+use store::Lost;
 pub(crate) use store::StoreDisk;
 pub(crate) use timing::StoreTiming;
 
@@ -84,6 +86,9 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "partition created",
     "partition absorbed",
     "several partitions in one write",
+    "partitions lost different writes",
+    "crash during a split",
+    "crash during a merge",
     "merge aborted",
     "learner added during a split or a merge",
     "split skipped by a snapshot",
@@ -355,9 +360,9 @@ impl World {
         if let Err(violation) = self.check_store(node) {
             self.partitions.shared.borrow_mut().violation = Some(violation);
         }
-        if self.nodes[node].machines.lock().store.crash(power, &mut self.rng) {
-            self.coverage.record("store lost unsynced writes");
-        }
+        let lost = self.nodes[node].machines.lock().store.crash(power, &mut self.rng);
+        self.coverage.record_many("store lost unsynced writes", (lost != Lost::Nothing).into());
+        self.coverage.record_many("partitions lost different writes", (lost == Lost::PerOwner).into());
         self.forget_undone_successors(node);
     }
 

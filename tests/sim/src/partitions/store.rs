@@ -2,6 +2,7 @@
 
 use super::flaws::Flaws;
 use super::overlaps::Overlaps;
+use super::parts::{Parts, Unordered};
 use crate::machine::INJECTED_PANIC;
 use crate::node::fibers::{Point, pause};
 use bytes::Bytes;
@@ -32,7 +33,9 @@ struct Versions {
     synced: MemoryStore,
     /// A state that is newer than `synced`, and the number of writes whose sync rules that state out.
     flushed: Option<(MemoryStore, u64)>,
+    unordered: Option<Unordered>,
     accepts_concurrent_batches: bool,
+    commits_separately: bool,
     has_serial_reads: bool,
     /// The writes in progress. The value is `None` once the write is visible.
     open_writes: BTreeMap<u64, Option<Overlaps>>,
@@ -86,6 +89,15 @@ impl Fault {
     }
 }
 
+/// The unsynced writes that a crash has undone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lost {
+    Nothing,
+    Latest,
+    /// One owner has kept its part of a write that is not older than the lost part of another owner.
+    PerOwner,
+}
+
 /// The writes since the last check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Unchecked {
@@ -109,11 +121,12 @@ impl StoreDisk {
 
     /// The states that the store has now, or may have after a power failure.
     pub(super) fn versions(&self) -> Vec<MemoryStore> {
-        let Versions { current, synced, flushed, open_writes, .. } = &*self.lock();
+        let Versions { current, synced, flushed, unordered, open_writes, .. } = &*self.lock();
         let flushed = flushed.as_ref().map(|(flushed, _)| flushed);
         let earlier = open_writes.values().flatten().filter_map(Overlaps::earlier_state);
+        let base = unordered.as_ref().map(|unordered| &unordered.base);
 
-        [current, synced].into_iter().chain(flushed).chain(earlier).cloned().collect()
+        [current, synced].into_iter().chain(flushed).chain(earlier).chain(base).cloned().collect()
     }
 
     pub(super) fn with_flaws<T>(&self, change: impl FnOnce(&mut Flaws) -> T) -> T {
@@ -125,9 +138,10 @@ impl StoreDisk {
     }
 
     /// A node asks when it starts, so the same data is used in all modes.
-    pub(super) fn choose_concurrency(&self, rng: &mut Rng) {
+    pub(super) fn choose_kind(&self, may_commit_separately: bool, rng: &mut Rng) {
         let mut versions = self.lock();
         (versions.accepts_concurrent_batches, versions.has_serial_reads) = (rng.chance(65), rng.chance(20));
+        versions.commits_separately = may_commit_separately && rng.chance(85);
     }
 
     pub(super) fn note_started(&self) {
@@ -153,18 +167,24 @@ impl StoreDisk {
         *versions = Versions { label, synced: contents.copy(), current: contents, ..Versions::default() };
     }
 
-    /// Returns whether writes were lost.
-    pub(crate) fn crash(&self, power: bool, rng: &mut Rng) -> bool {
+    pub(crate) fn crash(&self, power: bool, rng: &mut Rng) -> Lost {
         let mut versions = self.lock();
         (versions.upcoming_fault, versions.unreported_fault) = (None, None);
         if !power || versions.writes == versions.synced_writes {
-            return false;
+            return Lost::Nothing;
         }
+
+        let mut lost = Lost::Latest;
         if let Some((flushed, _)) = versions.flushed.take().filter(|_| rng.chance(50)) {
             versions.synced = flushed;
         }
+        if let Some(unordered) = versions.unordered.take().filter(|_| rng.chance(80)) {
+            let (state, is_per_owner) = unordered.crash(rng);
+            versions.synced = state;
+            lost = if is_per_owner { Lost::PerOwner } else { lost };
+        }
         (versions.current, versions.synced_writes) = (versions.synced.copy(), versions.writes);
-        true
+        lost
     }
 
     pub(super) fn inject(&self, fault: Fault) {
@@ -230,17 +250,37 @@ impl<'a> Write<'a> {
         write
     }
 
-    fn commit(self, kind: Kind, records: &[RecordChange], write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// `parts` is set if each owner's part is committed separately.
+    fn commit(
+        self,
+        kind: Kind,
+        records: &[RecordChange],
+        mut parts: Option<Parts>,
+        write: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
         pause(if kind == Kind::Snapshot { Point::InSnapshot } else { Point::InBatch })?;
         self.disk.fail_if_due(Call::BeforeWrite)?;
 
         let overlaps = self.announce(records);
         overlaps.assert_disjoint(&self.ranges, records);
-        write()?;
-        let reordered = overlaps.reorder(&self.disk.current(), &self.ranges, records)?;
 
         let mut versions = self.disk.lock();
+        let current = versions.current.clone();
+        let fails = versions.upcoming_fault.is_some_and(|fault| fault.call == Call::AfterWrite);
+        let is_torn = fails && parts.as_mut().is_some_and(Parts::tear);
+        let unordered = versions.unordered.take().filter(|_| parts.is_some());
+        versions.unordered = unordered.or_else(|| parts.is_some().then(|| Unordered::new(current.copy())));
+
+        let reordered = match parts.as_ref().filter(|_| is_torn) {
+            Some(parts) => parts.write_to(&current).map(|()| None)?,
+            None => write().and_then(|()| overlaps.reorder(&current, &self.ranges, records))?,
+        };
+
         versions.writes += 1;
+        let number = versions.writes;
+        if let Some((unordered, parts)) = versions.unordered.as_mut().zip(parts) {
+            unordered.add(number, parts);
+        }
         let unchecked = versions.unchecked.get_or_insert_default();
         unchecked.writes += 1;
         unchecked.is_snapshot |= kind == Kind::Snapshot;
@@ -250,7 +290,11 @@ impl<'a> Write<'a> {
             versions.flushed = Some((versions.current.copy(), versions.writes));
         }
         drop(versions);
-        pause(if kind == Kind::Commands { Point::Committed } else { Point::Restructured })?;
+
+        // During a pause, another write could take the fault of a torn write.
+        if !is_torn {
+            pause(if kind == Kind::Commands { Point::Committed } else { Point::Restructured })?;
+        }
         self.disk.fail_if_due(Call::AfterWrite)
     }
 
@@ -286,7 +330,8 @@ impl PartitionStore for StoreDisk {
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
         let write = Write::begin(self);
-        Ok(Box::new(Batch { write, batch: self.current().into_batch(), has_commands: false, has_cleared: false }))
+        let batch = self.current().into_batch();
+        Ok(Box::new(Batch { write, batch, parts: Parts::default(), has_commands: false, has_cleared: false }))
     }
 
     /// Covers only the writes that were committed when it started.
@@ -300,6 +345,7 @@ impl PartitionStore for StoreDisk {
         if let Some((contents, writes)) = covered.filter(|(_, writes)| *writes > versions.synced_writes) {
             (versions.synced, versions.synced_writes) = (contents, writes);
             versions.flushed.take_if(|(_, flushed_writes)| *flushed_writes <= writes);
+            versions.unordered.iter_mut().for_each(|unordered| unordered.settle(writes));
         }
         Ok(())
     }
@@ -335,6 +381,10 @@ impl PartitionStore for StoreDisk {
         self.lock().accepts_concurrent_batches
     }
 
+    fn commits_partitions_separately(&self) -> bool {
+        self.lock().commits_separately
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         pause(Point::InSnapshot)?;
         self.fail_if_due(Call::Snapshot)?;
@@ -360,6 +410,7 @@ impl PartitionStore for StoreDisk {
 struct Batch<'a> {
     write: Write<'a>,
     batch: Box<dyn WriteBatch>,
+    parts: Parts,
     has_commands: bool,
     has_cleared: bool,
 }
@@ -372,6 +423,7 @@ impl WriteBatch for Batch<'_> {
         if self.write.ranges.last() != Some(command.range) {
             self.write.ranges.push(command.range.clone());
         }
+        self.parts.add_command(command);
         self.batch.apply(command)
     }
 
@@ -382,10 +434,26 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        let Batch { write, batch, has_commands, has_cleared } = *self;
-        assert!(!(has_commands && has_cleared), "a batch that clears a range contains a command");
+        let kind = self.kind();
+        let Batch { write, batch, .. } = *self;
 
-        write.commit(if has_commands { Kind::Commands } else { Kind::Records }, records, || batch.commit(records))
+        write.commit(kind, records, None, || batch.commit(records))
+    }
+
+    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        let kind = self.kind();
+        let Batch { write, batch, mut parts, has_cleared, .. } = *self;
+        assert!(write.disk.commits_partitions_separately(), "the store has not accepted separate commits");
+
+        parts.complete(if has_cleared { &write.ranges } else { &[] }, records);
+        write.commit(kind, records, Some(parts), || batch.commit(records))
+    }
+}
+
+impl Batch<'_> {
+    fn kind(&self) -> Kind {
+        assert!(!(self.has_commands && self.has_cleared), "a batch that clears a range contains a command");
+        if self.has_commands { Kind::Commands } else { Kind::Records }
     }
 }
 
@@ -407,6 +475,6 @@ impl PartitionSink for Sink {
 
         let mut write = Write::begin(&disk);
         write.ranges.push(replaced.clone());
-        write.commit(Kind::Snapshot, records, || sink.finish(replaced, records))
+        write.commit(Kind::Snapshot, records, None, || sink.finish(replaced, records))
     }
 }

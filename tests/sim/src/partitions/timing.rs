@@ -196,6 +196,10 @@ impl PartitionStore for TimedStore {
         self.store.accepts_concurrent_batches()
     }
 
+    fn commits_partitions_separately(&self) -> bool {
+        self.store.commits_partitions_separately()
+    }
+
     fn on_event(&self, event: &PartitionEvent) {
         self.timing.report(StoreEvent::Partition(event.clone()));
     }
@@ -276,9 +280,19 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.commit_with(|batch| batch.commit(records))
+    }
+
+    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.commit_with(|batch| batch.commit_separately(records))
+    }
+}
+
+impl<'a> Batch<'a> {
+    fn commit_with(self, commit: impl FnOnce(Box<dyn WriteBatch + 'a>) -> io::Result<()>) -> io::Result<()> {
         let speeds = &self.store.timing.speeds;
         prolong_next_pause(speeds.time(speeds.commit, self.bytes));
-        self.batch.commit(records)?;
+        commit(self.batch)?;
 
         self.store.unsynced_bytes.fetch_add(self.bytes, Ordering::Relaxed);
         Ok(())

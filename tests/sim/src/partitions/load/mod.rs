@@ -98,7 +98,7 @@ impl World {
         let mut world = World::stopped(shape, rng, tracing);
         world.log(|_| format!("{plan:?}"));
         world.prepare_recoveries(seed, false);
-        world.install_timed_nodes(traffic);
+        world.install_timed_nodes(seed, traffic);
         world.prepare_data(work);
 
         Ok((world.start_nodes()?, plan))
@@ -117,7 +117,7 @@ impl World {
         self.shape.cluster.as_ref().expect("the nodes run a cluster")
     }
 
-    fn install_timed_nodes(&mut self, traffic: Traffic) {
+    fn install_timed_nodes(&mut self, seed: u64, traffic: Traffic) {
         let config = self.cluster_config().clone();
         let partition_bytes = VALUE_BYTES * u32::from(KEYS) / (config.initial_splits.len() as u32 + 1);
         let installation = match self.rng.below(10) {
@@ -145,7 +145,7 @@ impl World {
 
             let observer = Some((node, sender.clone()));
             self.nodes[node].store_timing = StoreTiming { speeds, size_shift: SIZE_SHIFT, observer };
-            self.nodes[node].installation = Some(Installation::new(config.clone()));
+            self.nodes[node].installation = Some(Installation::new(config.clone(), seed));
         }
     }
 

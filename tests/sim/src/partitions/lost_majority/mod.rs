@@ -84,7 +84,7 @@ impl World {
         world.partitions.shared.borrow_mut().story = Story::LostMajority;
         world.partitions.shared.borrow_mut().session_timeout = config.session_timeout;
         for node in &mut world.nodes {
-            node.installation = Some(Installation::new(config.clone()));
+            node.installation = Some(Installation::new(config.clone(), seed));
         }
         world.start_nodes()
     }
