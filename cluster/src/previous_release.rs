@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `router/requests.rs`, `router/once.rs`, `router/request_ids.rs` | Propose unchecked commands in format 3. |
 //! | `router/network.rs` | Sends requests only to confirmed voters in format 3. Raised clusters need that too. |
+//! | `router/ranges.rs` | Repeats a page with one pair if such a peer cannot relay it. |
 //! | `backup/restore/mod.rs` | Does not withdraw a restore in format 3. |
 //! | `backup/remote.rs`, `partition/query_failure.rs` | Accept messages without tagged fields. |
 //! | `controller/conflicts.rs` | Keeps the text of an objection, which that release searches. |

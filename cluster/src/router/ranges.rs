@@ -35,7 +35,7 @@ impl Router {
             let mut query = PageQuery { range, direction, pairs_max: pairs_max as u64 };
             loop {
                 match self.read_page(&query, limit).await {
-                    // The peer on a detour may have a lower `entry_bytes_max` than the node that fills the page.
+                    // A peer of 0.1.5 on a detour may have a lower `entry_bytes_max` than the node that fills the page.
                     Err(error) if error.root_cause() == Cause::TooLarge && query.pairs_max > 1 => query.pairs_max = 1,
                     result => return result,
                 }

@@ -20,6 +20,7 @@ mod handover;
 mod identity;
 mod isolation;
 mod jobs;
+mod large_values;
 mod lost_majority;
 mod lost_stores;
 mod names;

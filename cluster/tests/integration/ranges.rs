@@ -102,8 +102,8 @@ fn the_rest_of_a_scan_starts_after_the_last_pair_that_it_has_returned() {
 }
 
 #[test]
-fn pages_are_small_enough_to_be_forwarded() {
-    // A reply can have 64 KiB.
+fn a_page_fits_into_one_frame_unless_it_has_a_single_pair() {
+    // A frame can have 64 KiB of a reply.
     let (simulation, nodes) = start(&unreplicated(), "");
     for (key, kib) in [("p", 15), ("q", 15), ("r", 15), ("s", 60), ("t", 40), ("t", 40)] {
         nodes[2].propose(key, vec![7; kib << 10]).wait_on(&simulation).unwrap();
@@ -116,12 +116,12 @@ fn pages_are_small_enough_to_be_forwarded() {
         range = page.rest.unwrap();
     }
 
-    let error = nodes[0].scan_page(range, Forward, usize::MAX).wait_on(&simulation).unwrap_err();
-    assert_eq!(error.root_cause(), Cause::TooLarge);
+    let page = nodes[0].scan_page(range, Forward, usize::MAX).wait_on(&simulation).unwrap();
+    assert_eq!(page.pairs, [("t".into(), vec![7; 80 << 10].into())]);
 }
 
 #[test]
-fn a_page_has_one_pair_if_its_detour_cannot_carry_more() {
+fn a_page_passes_through_a_peer_with_smaller_frames() {
     let mut simulation = Simulation::default();
     simulation.entry_bytes_max.insert(2, 24 << 10);
     let (nodes, _) = simulation.open_all(3, &unreplicated());
@@ -134,7 +134,7 @@ fn a_page_has_one_pair_if_its_detour_cannot_carry_more() {
     assert_eq!(last_page().pairs.len(), 2);
 
     simulation.cut_link(1, 3);
-    assert_eq!(last_page().pairs.len(), 1);
+    assert_eq!(last_page().pairs.len(), 2);
     assert_eq!(all_keys(&nodes[0], &simulation), ["p", "q", "r"]);
 }
 

@@ -156,18 +156,6 @@ fn lease_reads_without_leases_are_rejected_at_startup() {
 }
 
 #[test]
-fn a_response_that_is_too_large_to_forward_is_not_reported_as_an_unknown_outcome() {
-    let network = TestCluster::with_settings(2, |builder| builder.entry_bytes_max(64 << 10));
-    let nodes = [1, 2].map(|id| ObservedStore::default().open(&network, id, &config(2, "")));
-    for key in ["a", "b", "c"] {
-        nodes[0].propose_exactly_once(key, vec![7; 30 << 10]).wait().unwrap();
-    }
-    let error = eventually("a forwarded read", || nodes.iter().find_map(|node| node.read("a", "").wait().err()));
-    assert!(matches!(error, RequestError::Failed(_)) && error.root_cause() == Cause::TooLarge, "{error}");
-    assert!(!error.to_string().contains("unknown"), "{error}");
-}
-
-#[test]
 fn a_node_without_a_replica_learns_the_leader_from_a_successful_first_attempt() {
     let (network, mut config) = (TestCluster::new(2), config(1, ""));
     config.replicas = 1;

@@ -109,10 +109,11 @@ pub enum NoReply {
     /// The application on the target dropped the call without replying.
     #[error("the application on node {0} dropped the call without replying")]
     Dropped(NodeId),
-    /// The target **handled the request**, but its response is larger than the target's `entry_bytes_max`.
+    /// The target **handled the request**, but its response is larger than the target's `entry_bytes_max`. Nodes with
+    /// partitions allow 512 MiB instead, unless one of them runs version 0.1.5.
     #[error(
         "node {node} handled the request, but its response has {bytes} bytes, and at most {bytes_max} can be sent \
-         (entry_bytes_max)"
+         (entry_bytes_max, or 512 MiB between nodes with partitions once they all run version 0.2.0)"
     )]
     TooLarge {
         /// The target.

@@ -68,6 +68,11 @@ impl SharedStore {
         self.isolation.as_ref()?.resident
     }
 
+    /// Whether a forwarded response may exceed `entry_bytes_max`. The values of partitions can outgrow any command.
+    pub(crate) const fn has_large_responses(&self) -> bool {
+        self.isolation.is_some()
+    }
+
     /// Returns a number that changes after any group's durable position has advanced.
     #[inline]
     pub(crate) fn durable_version(&self) -> u32 {

@@ -15,6 +15,8 @@ use std::time::Duration;
 pub(crate) const CALL_BATCH_KIND: FrameKind = FrameKind::Call;
 /// Maximum size of the data of a call or a reply in a batch. Larger data would gain little for its additional copy.
 pub(crate) const BATCHED_BYTES_MAX: usize = 1 << 10;
+/// Maximum size of a response that is sent in [parts](ReplyPart).
+pub(crate) const RESPONSE_BYTES_MAX: usize = 512 << 20;
 
 /// The limits, in the order of their codes.
 const LIMITS: [Limit; 9] = [
@@ -31,7 +33,7 @@ const LIMITS: [Limit; 9] = [
 
 /// Appends a call or a reply to the payload of a batch.
 pub(crate) fn push_batched(batch: &mut Vec<u8>, Frame { kind, payload, body }: Frame<'_>) {
-    let body_len = u8::try_from(body.len()).expect("a body has at most six numbers");
+    let body_len = u8::try_from(body.len()).expect("a body has at most nine numbers");
     let [low, high] = u16::try_from(payload.len()).expect("only small data is batched").to_le_bytes();
     batch.extend_from_slice(&[kind as u8, body_len, low, high]);
     batch.extend_from_slice(body);
@@ -152,8 +154,50 @@ pub(crate) fn encode_reply(id: CallId, response: &Response) -> [[u8; 8]; 5] {
 /// Decodes a reply's frame. A code from a later release is read as [`Response::Unknown`].
 pub(crate) fn read_reply(payload: &[u8], body: &[u8]) -> Result<(CallId, Response), FrameError> {
     let [boot, number, code, first, second] = numbers(body)?;
-    let (index, response) = (LogIndex(first), Bytes::copy_from_slice(payload));
-    let response = match code {
+    Ok((CallId { boot, number }, read_response([code, first, second], Bytes::copy_from_slice(payload))))
+}
+
+/// One of the frames of a reply whose data exceeds the sender's `entry_bytes_max`. Its body extends that of
+/// [`Response::TooLarge`], which is the result for a caller of release 0.1.5.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplyPart {
+    pub(crate) id: CallId,
+    /// The size of the whole response.
+    pub(crate) bytes: usize,
+    /// The position of the frame's payload in the response.
+    pub(crate) offset: usize,
+    /// The code and the values of the response.
+    result: [u64; 3],
+}
+
+impl ReplyPart {
+    pub(crate) fn encode(id: CallId, response: &Response, offset: usize, bytes_max: usize) -> [[u8; 8]; 9] {
+        let too_large = Response::TooLarge { bytes: response.data().len(), bytes_max };
+        let mut body = [(offset as u64).to_le_bytes(); 9];
+
+        body[..5].copy_from_slice(&encode_reply(id, &too_large));
+        body[6..].copy_from_slice(&encode_reply(id, response)[2..]);
+        body
+    }
+
+    /// Returns `None` for any other reply, and for a part that lies outside of a valid response.
+    #[inline]
+    pub(crate) fn read(payload: &[u8], body: &[u8]) -> Option<ReplyPart> {
+        let [boot, number, 14, bytes, _, offset, code, first, second] = numbers(body).ok()? else { return None };
+        let is_valid = bytes <= RESPONSE_BYTES_MAX as u64 && offset.checked_add(payload.len() as u64)? <= bytes;
+
+        let (id, result) = (CallId { boot, number }, [code, first, second]);
+        is_valid.then_some(ReplyPart { id, bytes: bytes as usize, offset: offset as usize, result })
+    }
+
+    pub(crate) fn into_response(self, data: Bytes) -> Response {
+        read_response(self.result, data)
+    }
+}
+
+fn read_response([code, first, second]: [u64; 3], response: Bytes) -> Response {
+    let index = LogIndex(first);
+    match code {
         1 => Response::Application(response),
         2 => Response::Proposed(Ok(Applied { index, term: Term(second), response })),
         3 => Response::Read(Ok(ReadAnswer { index, response })),
@@ -167,8 +211,7 @@ pub(crate) fn read_reply(payload: &[u8], body: &[u8]) -> Result<(CallId, Respons
             .map(|error| Response::Proposed(Err(error)))
             .or_else(|| read_read_error([code, first, second]).map(|error| Response::Read(Err(error))))
             .unwrap_or(Response::Unknown),
-    };
-    Ok((CallId { boot, number }, response))
+    }
 }
 
 fn encode_propose_error(error: ProposeError) -> [u64; 3] {

@@ -1,6 +1,7 @@
 //! Calls between nodes. This component sends each call at most once, matches replies to their callers, and limits the calls in
 //! flight. It never changes a replica: the driver serves the calls that arrive. See `docs/internals/calls.md`.
 
+mod assembly;
 mod incoming;
 mod outgoing;
 mod quotas;
@@ -19,7 +20,8 @@ use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unavailable;
 use crate::wire::call::{
-    ClockSample, batch_of, encode_cancellation, read_call, read_call_times, read_cancellation, read_reply, take_batched,
+    ClockSample, RESPONSE_BYTES_MAX, ReplyPart, batch_of, encode_cancellation, read_call, read_call_times,
+    read_cancellation, read_reply, take_batched,
 };
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
@@ -113,6 +115,11 @@ impl Calls {
         frame: &Frame<'_>,
     ) -> Result<(), FrameError> {
         if frame.kind == FrameKind::CallReply {
+            if let Some(part) = ReplyPart::read(frame.payload, frame.body) {
+                self.outgoing.handle_part(view.cx, remote.from.node, part, frame.payload);
+                return Ok(());
+            }
+
             let (id, response) = read_reply(frame.payload, frame.body)?;
             self.outgoing.complete(view.cx, remote.from.node, id, response);
             return Ok(());
@@ -169,7 +176,12 @@ impl Calls {
             // Sending would dial a connection that the core has closed permanently.
             return;
         }
-        let (bytes, bytes_max) = (response.data().len(), view.cx.config.entry_bytes_max);
+
+        let (bytes, mut bytes_max) = (response.data().len(), view.cx.config.entry_bytes_max);
+        if bytes > bytes_max && view.cx.jobs.store().is_some_and(|store| store.has_large_responses()) {
+            bytes_max = bytes_max.max(RESPONSE_BYTES_MAX);
+            self.may_resume = true;
+        }
         self.reply(view, ticket, if bytes > bytes_max { Response::TooLarge { bytes, bytes_max } } else { response });
     }
 

@@ -3,6 +3,7 @@
 //! A call that is still waiting to be sent fails with [`NotHandled`]. Once its frame is in a send buffer, the call is never
 //! sent again, and only the receiver's reply can show that it had no effect.
 
+use super::assembly::Assembly;
 use super::quotas::Quotas;
 use super::replies::Replies;
 use super::{CallView, OwnCall};
@@ -15,7 +16,7 @@ use crate::core::transport::Links;
 use crate::deadline::{Cancellation, Deadline};
 use crate::request::{Answer, Limit};
 use crate::wire::FrameKind;
-use crate::wire::call::{CallTimes, encode_call};
+use crate::wire::call::{CallTimes, ReplyPart, encode_call};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use rustc_hash::FxHashMap;
@@ -64,6 +65,9 @@ struct Sent {
     /// Whether the connection that carried the call has closed.
     is_disconnected: bool,
     on_drop: OnDrop,
+    /// The caller's own deadline.
+    deadline: Instant,
+    assembly: Option<Box<Assembly>>,
 }
 
 /// What happens to a sent call if its caller drops the future.
@@ -92,7 +96,7 @@ impl Sent {
             _ => OnDrop::Continue,
         };
 
-        Sent { waiter, core, is_disconnected: false, on_drop }
+        Sent { waiter, core, is_disconnected: false, on_drop, deadline: deadline.at, assembly: None }
     }
 }
 
@@ -142,6 +146,23 @@ impl Outgoing {
         }
     }
 
+    /// Handles a part of a large reply. While parts arrive, a call with a deadline may last until that deadline.
+    #[cold]
+    pub(super) fn handle_part(&mut self, cx: &mut Context, node: NodeId, part: ReplyPart, payload: &[u8]) {
+        let is_expected = |sent: &&mut Sent| part.id.boot == cx.config.boot && sent.waiter.share.node == node;
+        let Some(sent) = self.sent.get_mut(&part.id.number).filter(is_expected) else { return };
+
+        if sent.deadline != Instant::NEVER && !sent.is_disconnected {
+            let renewed = cx.now.after(cx.config.proposal_timeout).min(sent.deadline);
+            sent.waiter.expires = sent.waiter.expires.max(renewed);
+        }
+
+        let assembly = sent.assembly.get_or_insert_with(|| Box::new(Assembly::new(part.bytes)));
+        if let Some(response) = assembly.add(part, payload) {
+            self.complete(cx, node, part.id, response);
+        }
+    }
+
     /// Sends the calls that have a connection now, and fails those that have waited in vain. Returns whether a call was sent.
     pub(super) fn resume(&mut self, view: &mut CallView<'_>) -> bool {
         let sent_before = self.sent.len();
@@ -176,7 +197,7 @@ impl Outgoing {
         };
 
         let mut cancelled = Vec::new();
-        for (number, Sent { waiter, core, is_disconnected, on_drop }) in self.sent.extract_if(is_over) {
+        for (number, Sent { waiter, core, is_disconnected, on_drop, .. }) in self.sent.extract_if(is_over) {
             let node = waiter.share.node;
             if let OnDrop::Cancel(group) = on_drop {
                 cancelled.push(Cancelled { id: CallId { boot: cx.config.boot, number }, group, node, core });

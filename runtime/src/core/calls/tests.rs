@@ -267,6 +267,58 @@ fn reply_waits_for_a_connection_and_must_fit_the_limit() {
     );
 }
 
+/// Makes a call with `deadline`, and returns the frames of a reply with `data`. They were sent in several rounds.
+fn call_with_large_reply(deadline: Deadline, data: &Bytes) -> (Fixture, Result, Vec<SentFrame>) {
+    let mut fixture = Fixture::with_small_send_buffer();
+    fixture.host.cx.config.entry_bytes_max = 1000;
+
+    let (reply, result) = oneshot::channel();
+    let request = Request::call(PEER, "call".into(), None, reply).with_deadline(deadline);
+    let Request::Call(call) = request else { unreachable!() };
+    fixture.calls.handle_call(&mut fixture.host.call_view(), *call);
+
+    let ticket = IncomingCall(fixture.reflect()).ticket();
+    fixture.calls.reply(&mut fixture.host.call_view(), ticket, Response::Application(data.clone()));
+
+    let mut parts = Vec::new();
+    while !fixture.calls.replies.is_empty() {
+        fixture.calls.resume(&mut fixture.host.call_view());
+        let sent = fixture.sent();
+        assert!((1..=3).contains(&sent.len()), "the send buffer stays short");
+        parts.extend(sent);
+    }
+    (fixture, result, parts)
+}
+
+#[test]
+fn parts_of_a_reply_may_be_reordered_and_repeated_and_are_too_large_for_the_previous_release() {
+    let data: Bytes = (0..251).cycle().take(20_500).collect();
+    let (mut fixture, result, parts) = call_with_large_reply(Deadline::NONE, &data);
+
+    for part in parts.iter().rev().flat_map(|part| [part, part]) {
+        let previous = read_reply(&part.payload, &part.body).unwrap().1;
+        assert_eq!(previous, Response::TooLarge { bytes: data.len(), bytes_max: 1000 });
+        fixture.receive(PEER, part.kind, &part.payload, part.body.as_chunks().0);
+    }
+    assert_eq!(result.try_recv().unwrap(), Ok(data));
+}
+
+#[test]
+fn arriving_parts_prolong_a_call_only_until_its_deadline() {
+    let data = Bytes::from(vec![7; 20_000]);
+
+    for (seconds, expected) in [(60, Ok(data.clone())), (15, Err(NoReply::TimedOut(PEER).into()))] {
+        let deadline = Deadline::at(Instant(0).after(Duration::from_secs(seconds)));
+        let (mut fixture, result, parts) = call_with_large_reply(deadline, &data);
+
+        for part in parts {
+            fixture.pass(Duration::from_secs(1));
+            fixture.receive(PEER, part.kind, &part.payload, part.body.as_chunks().0);
+        }
+        assert_eq!(result.try_recv().unwrap(), expected);
+    }
+}
+
 #[test]
 fn burst_of_large_replies_keeps_the_send_buffer_short_and_every_caller_gets_a_result() {
     let mut fixture = Fixture::with_small_send_buffer();
