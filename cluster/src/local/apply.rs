@@ -164,6 +164,10 @@ fn apply_part(
     let mut partition = Applying { transaction, hosted, has_new_record: false };
     let (mut requests, mut bytes) = (0, 0);
     for command in part.commands() {
+        if partition.transaction.is_batch_full() {
+            partition.commit_so_far(&mut scratch.effects)?;
+        }
+
         let position = LogPosition { index: command.index, term: command.term };
         if let Some(Write { key, data, token, is_checked }) = Write::decode(command.data) {
             requests += 1;
@@ -195,8 +199,7 @@ fn apply_part(
             Ok(Command::EndEpoch { epoch }) => partition.expire(epoch, EPOCHS_KEPT),
             Ok(command) => {
                 // Any other command gets a separate batch, because it may clear a range or take a view of the store.
-                partition.save();
-                partition.transaction.commit()?;
+                partition.commit_so_far(&mut scratch.effects)?;
                 if let Err(problem) = partition.check_local_state(&command) {
                     part.fail(io::Error::other(problem));
                     return Ok(());
@@ -248,6 +251,10 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
     let hosted = transaction.get(group).ok_or_else(|| no_record(group))?;
     let mut partition = Applying { transaction, hosted, has_new_record: false };
     for entry in entries {
+        if partition.transaction.is_batch_full() {
+            partition.commit_so_far(&mut Effects::new())?;
+        }
+
         match decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::Command) {
             Some(Command::Write { key, data, session }) => {
                 drop(partition.write(&key, &data, session, entry.position())?)
@@ -267,8 +274,7 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
             Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
             Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
             Some(Command::DeleteRange { range, token }) => {
-                partition.save();
-                partition.transaction.commit()?;
+                partition.commit_so_far(&mut Effects::new())?;
                 partition.delete_range(&range, &token, entry.position())?;
             }
             _ => {}
@@ -311,6 +317,17 @@ impl Applying<'_, '_> {
         } else {
             self.transaction.set_position(self.hosted.record.group(), self.hosted.position);
         }
+    }
+
+    /// Commits the earlier partitions of the batch, and this partition up to its last command. A crash or a failure of
+    /// the next commit then looks as if the job had ended here.
+    #[cold]
+    fn commit_so_far(&mut self, effects: &mut Effects) -> io::Result<()> {
+        self.transaction.local.trails.add(effects);
+        effects.clear();
+
+        self.save();
+        self.transaction.commit()
     }
 
     #[inline]

@@ -3,7 +3,7 @@
 mod batches;
 mod timing;
 
-pub(super) use timing::Work;
+pub(super) use timing::{BATCH_BYTES_MAX, Work};
 
 use crate::catalog::CATALOG;
 use crate::environment::Environment;
@@ -21,6 +21,8 @@ use timing::{REMEMBERED_FOR, SMALL_BYTES, Timing};
 const FAILURES_MIN: u32 = 2;
 /// An error's text is cut to this many characters, because every poll carries it.
 const ERROR_CHARS_MAX: usize = 200;
+/// A commit of this size is reported at once, because admission control must learn quickly that commands are expensive.
+const REPORTED_BYTES_MIN: usize = BATCH_BYTES_MAX / 4;
 
 pub(crate) struct Monitor {
     /// Nothing is timed without a clock.
@@ -64,6 +66,7 @@ pub(super) struct Timer<'a> {
     entry: Entry<'a>,
     started: Duration,
     has_commands: bool,
+    written_bytes: usize,
     has_unreported_write: bool,
     /// Whether the call counts as a failed write if it ends now.
     pub(super) would_fail: bool,
@@ -158,7 +161,15 @@ impl Monitor {
         let (entry, started) = self.begin(work);
         let would_fail = matches!(work, Work::Batch | Work::Transaction);
 
-        Timer { monitor: self, entry, started, has_commands: false, has_unreported_write: false, would_fail }
+        Timer {
+            monitor: self,
+            entry,
+            started,
+            has_commands: false,
+            written_bytes: 0,
+            has_unreported_write: false,
+            would_fail,
+        }
     }
 
     /// Reads the clock under the lock that records the call, so that [`start`](Monitor::start) finds every call that
@@ -263,6 +274,17 @@ impl Timer<'_> {
         }
     }
 
+    /// Notes what the commands of a batch have written, before that batch is committed.
+    #[inline]
+    pub(super) fn note_written_bytes(&mut self, bytes: usize) {
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+
+        if bytes >= REPORTED_BYTES_MIN {
+            let (mut state, number) = self.report();
+            state.timing.begin_large_commit(number, bytes, self.monitor.now());
+        }
+    }
+
     /// Notes that the time of a transaction may depend on the size of a partition.
     pub(super) fn set_bulk(&self) {
         let (mut state, number) = self.report();
@@ -301,7 +323,14 @@ impl Timer<'_> {
             state.note_write(now);
         }
         state.failed_writes = state.failed_writes.saturating_add(self.would_fail.into());
+        state.timing.set_written_bytes(number, self.written_bytes);
         state.timing.end(number, now);
+
+        if self.monitor.clock.get().is_some()
+            && let Some(commands) = state.timing.commands_per_batch()
+        {
+            self.monitor.gauge.set_capacity(commands, state.timing.commands_per_second());
+        }
 
         if let Entry::Core(own) = self.entry {
             // The budget follows every batch until the store's speed is known.
@@ -315,7 +344,8 @@ impl Drop for Timer<'_> {
     fn drop(&mut self) {
         let now = self.monitor.now();
         let has_succeeded = self.has_unreported_write && !self.would_fail;
-        let is_unreported = has_succeeded && matches!(self.entry, Entry::Core(own) if lock(own).try_end(now));
+        let is_unreported =
+            has_succeeded && matches!(self.entry, Entry::Core(own) if lock(own).try_end(now, self.written_bytes));
         let budget = (!is_unreported).then(|| self.end_reported(now));
 
         if self.has_commands && self.monitor.clock.get().is_some() {

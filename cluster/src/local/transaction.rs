@@ -5,7 +5,7 @@
 
 use super::aux_state::{AuxState, AuxWrite, Changes};
 use super::gate::{Permit, Scope};
-use super::monitor::{Timer, Work};
+use super::monitor::{BATCH_BYTES_MAX, Timer, Work};
 use super::owners::owned_range;
 use super::positions::{self, Change};
 use super::records::Key;
@@ -120,10 +120,17 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
         let batch = self.batch.take().map_or_else(|| self.begin_batch(), Ok)?;
+        self.timer.note_written_bytes(batch.written_bytes());
         self.write(|records, is_separable| match is_separable {
             true => batch.commit_separately(records),
             false => batch.commit(records),
         })
+    }
+
+    /// Whether the open batch must be committed before it gets another command.
+    #[inline]
+    pub(super) fn is_batch_full(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| batch.written_bytes() >= BATCH_BYTES_MAX)
     }
 
     /// Like [`commit`](Transaction::commit), but `write` stores the changed records. No batch may be open.

@@ -288,6 +288,16 @@ pub trait WriteBatch {
     /// To reject a command, undo its writes and return [`BadCommand`](crate::StoreErrorKind::BadCommand).
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes>;
 
+    /// Returns about how many bytes the commands of this batch have written so far. Raftyard calls this between
+    /// commands, so it must be cheap.
+    ///
+    /// When a batch has written 4 MiB, Raftyard commits it and continues in a new batch. A cluster also admits only as
+    /// many commands as the store would write soon. The default returns 0, and a batch is then limited only by the size
+    /// of its commands.
+    fn written_bytes(&self) -> usize {
+        0
+    }
+
     /// Deletes your data in `range`. A batch that clears a range contains no commands.
     ///
     /// For [`delete_range`](crate::Cluster::delete_range), the range is any part of a partition that keeps serving.

@@ -205,6 +205,10 @@ impl WriteBatch for Batch<'_> {
         Ok(response)
     }
 
+    fn written_bytes(&self) -> usize {
+        self.batch.written_bytes()
+    }
+
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
         self.actions.push(Action::Clear(range.clone()));
         self.batch.clear(range)

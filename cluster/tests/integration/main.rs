@@ -30,6 +30,7 @@ mod old_copies;
 mod operations;
 mod pacing;
 mod partitioned_node;
+mod pressure;
 mod progress;
 mod quarantine;
 mod quarantine_limits;

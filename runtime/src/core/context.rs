@@ -69,6 +69,8 @@ pub(super) struct Context {
     /// Whether a test has turned off the commit notices and the read checks that this core sends.
     pub(super) forces_fallbacks: bool,
     pub(super) throughput: CoreThroughput,
+    /// The number of proposals that the leaders may have in flight, given what the store's commands write.
+    pub(super) store_window: usize,
     /// The calls of a store, which all groups share.
     pub(super) store_cost: CallCost,
     pub(super) targets: Targets,
@@ -92,6 +94,7 @@ impl Context {
             settings: Arc::new(config.raft.clone()),
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),
+            store_window: usize::MAX,
             store_cost: CallCost::default(),
             targets: Targets::new(&config),
             proposal_nanos: Instant(0).after(config.proposal_timeout).0,

@@ -3,11 +3,14 @@
 use raftyard_raft::GroupId;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
 
 /// A larger budget has no effect, because the apply threads limit each batch to about this size.
 const UNLIMITED_BYTES: usize = 4 << 20;
 /// The weight of a job that uses its whole share of the budget.
 const FULL_WEIGHT: usize = 256;
+/// A store is very fast until its buffers are full, so no measured speed justifies a longer queue.
+const QUEUED_BATCHES_MAX: usize = 2;
 
 /// How much work a store can take. This is not part of the supported API.
 ///
@@ -24,6 +27,8 @@ pub struct Gauge {
     /// The total weight of the jobs that have used this budget, and of those that have used the previous budget.
     weight: AtomicUsize,
     previous_weight: AtomicUsize,
+    commands_per_batch: AtomicUsize,
+    commands_per_second: AtomicUsize,
 }
 
 impl Gauge {
@@ -37,6 +42,8 @@ impl Gauge {
             budget_bytes: AtomicUsize::new(budget_bytes),
             weight: AtomicUsize::new(0),
             previous_weight: AtomicUsize::new(0),
+            commands_per_batch: AtomicUsize::new(usize::MAX),
+            commands_per_second: AtomicUsize::new(0),
         }
     }
 
@@ -59,6 +66,22 @@ impl Gauge {
     /// Gives the next batch the same size as the last batch.
     pub fn repeat_budget(&self) {
         self.previous_weight.store(self.weight.swap(0, Relaxed), Relaxed);
+    }
+
+    /// Reports how many commands fill one of the store's batches, and how many the store applies per second.
+    pub fn set_capacity(&self, commands_per_batch: usize, commands_per_second: usize) {
+        self.commands_per_batch.store(commands_per_batch, Relaxed);
+        self.commands_per_second.store(commands_per_second, Relaxed);
+    }
+
+    /// The number of commands that the store applies within `time`, but at least one batch and at most two. Returns
+    /// `None` unless the store has reported its capacity.
+    #[inline]
+    pub(crate) fn commands_within(&self, time: Duration) -> Option<usize> {
+        let commands = self.commands_per_second.load(Relaxed) as f64 * time.as_secs_f64();
+        let batch = self.commands_per_batch.load(Relaxed);
+
+        (batch < usize::MAX).then(|| (commands as usize).clamp(batch, batch.saturating_mul(QUEUED_BATCHES_MAX)))
     }
 
     pub(crate) fn is_busy(&self) -> bool {

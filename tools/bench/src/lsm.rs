@@ -101,6 +101,10 @@ impl WriteBatch for Batch<'_> {
         self.recording.apply(command)
     }
 
+    fn written_bytes(&self) -> usize {
+        self.store.written_bytes()
+    }
+
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
         self.store.clear(range)?;
         self.recording.clear(range)

@@ -30,13 +30,14 @@ struct Batch {
     started: Duration,
     /// The number and the size of the commands.
     size: Option<(usize, usize)>,
+    written_bytes: usize,
 }
 
 impl CoreBatches {
     /// Returns false if another batch is in flight.
     pub(super) fn try_begin(&mut self, started: Duration) -> bool {
         let is_free = self.current.is_none();
-        self.current.get_or_insert(Current::Unreported(Batch { started, size: None }));
+        self.current.get_or_insert(Current::Unreported(Batch { started, size: None, written_bytes: 0 }));
         is_free
     }
 
@@ -48,7 +49,7 @@ impl CoreBatches {
     }
 
     /// Ends a batch that the store has accepted. Returns false if the batch must end in the shared state instead.
-    pub(super) fn try_end(&mut self, now: Duration) -> bool {
+    pub(super) fn try_end(&mut self, now: Duration, written_bytes: usize) -> bool {
         let Some(Current::Unreported(batch)) = self.current else { return false };
 
         let took = now.saturating_sub(batch.started);
@@ -57,7 +58,7 @@ impl CoreBatches {
             return false;
         }
 
-        self.finished.push((batch, now));
+        self.finished.push((Batch { written_bytes, ..batch }, now));
         self.current = None;
         true
     }
@@ -92,6 +93,7 @@ impl Batch {
         if let Some((commands, bytes)) = self.size {
             state.timing.set_size(number, commands, bytes);
         }
+        state.timing.set_written_bytes(number, self.written_bytes);
         number
     }
 }

@@ -22,6 +22,8 @@ const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 const PREDICTION_FACTOR: f64 = 4.0;
 /// The maximum size of a small write. It is also the size of a batch for a store whose speed is unknown.
 pub(super) const SMALL_BYTES: usize = 4 << 10;
+/// A batch that has written this many bytes is committed before the next command.
+pub(in crate::local) const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Each batch multiplies the weight of the earlier batches by this factor.
 const DECAY: f64 = 0.75;
 /// After this many batches, the initial guess no longer affects the speed.
@@ -45,9 +47,14 @@ pub(in crate::local) enum Work {
 struct Call {
     work: Work,
     started: Duration,
-    /// The end of the last long call for which this call may have waited, and otherwise its start.
+    /// The end of the last long call for which this call may have waited, or the start of its own last large commit.
+    /// Otherwise, its start.
     unblocked: Duration,
+    /// The size of the log entries.
     bytes: usize,
+    /// The bytes that the store has reported for all commits of the call, and for its last large commit.
+    written_bytes: usize,
+    commit_bytes: usize,
     /// `None` unless the call applies log entries or is a probe.
     commands: Option<usize>,
 }
@@ -63,6 +70,8 @@ pub(super) struct Timing {
     in_flight: BTreeMap<u64, Call>,
     /// The weighted sums of the recent batches.
     bytes: f64,
+    commands: f64,
+    written_bytes: f64,
     seconds: f64,
     batches: u32,
     /// The lowest speed of the recent long batches, and the time until which it counts. Commands differ in their cost,
@@ -100,7 +109,9 @@ impl Timing {
     /// Returns the number of the call.
     pub(super) fn begin(&mut self, work: Work, now: Duration) -> u64 {
         let number = self.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.in_flight.insert(number, Call { work, started: now, unblocked: now, bytes: 0, commands: None });
+        let call =
+            Call { work, started: now, unblocked: now, bytes: 0, written_bytes: 0, commit_bytes: 0, commands: None };
+        self.in_flight.insert(number, call);
         number
     }
 
@@ -108,6 +119,18 @@ impl Timing {
         if let Some(call) = self.in_flight.get_mut(&number) {
             call.bytes = bytes;
             call.commands = Some(commands);
+        }
+    }
+
+    pub(super) fn set_written_bytes(&mut self, number: u64, bytes: usize) {
+        self.in_flight.entry(number).and_modify(|call| call.written_bytes = bytes);
+    }
+
+    /// A call may consist of any number of large commits. Each of them shows progress, and gets time for its bytes.
+    pub(super) fn begin_large_commit(&mut self, number: u64, bytes: usize, now: Duration) {
+        if let Some(call) = self.in_flight.get_mut(&number) {
+            call.commit_bytes = bytes;
+            call.unblocked = now;
         }
     }
 
@@ -141,9 +164,12 @@ impl Timing {
 
     fn measure_write(&mut self, call: &Call, is_long: bool, now: Duration) {
         let took = now.saturating_sub(call.started);
+        let may_wait_for_flush = self.writes_many_bytes();
 
         if call.work == Work::Batch {
             self.bytes = self.bytes * DECAY + call.bytes as f64;
+            self.commands = self.commands * DECAY + call.commands.unwrap_or(0) as f64;
+            self.written_bytes = self.written_bytes * DECAY + call.written_bytes as f64;
             self.seconds = self.seconds * DECAY + took.as_secs_f64();
             self.batches = self.batches.saturating_add(1);
             self.overhead = self.overhead.min(took);
@@ -160,7 +186,9 @@ impl Timing {
         if call.is_small() {
             self.overhead = took;
             self.last_small_write = now;
-            if self.has_long_batches(now) && now.saturating_sub(call.unblocked) > self.slow_after {
+
+            let is_slow = !may_wait_for_flush && now.saturating_sub(call.unblocked) > self.slow_after;
+            if is_slow && self.has_long_batches(now) {
                 self.slow_until = self.remembered_until(now);
             }
         }
@@ -186,6 +214,17 @@ impl Timing {
     pub(super) fn budget_bytes(&self) -> usize {
         let target = self.poll_interval.max(self.slow_after).max(self.overhead * 2);
         (self.speed() * target.as_secs_f64()) as usize
+    }
+
+    /// The number of commands that fill a batch, if they write as much as the recent commands. Returns `None` if the
+    /// store reports no written bytes.
+    pub(super) fn commands_per_batch(&self) -> Option<usize> {
+        let commands = self.commands.max(1.0) * BATCH_BYTES_MAX as f64 / self.written_bytes.max(1.0);
+        (self.written_bytes > 0.0).then_some(commands as usize)
+    }
+
+    pub(super) fn commands_per_second(&self) -> usize {
+        (self.commands.max(1.0) / self.seconds) as usize
     }
 
     pub(super) fn bytes_per_second(&self) -> Option<u64> {
@@ -251,9 +290,10 @@ impl Timing {
 
         match work {
             Work::Batch => {
-                self.expected_time_max(call).unwrap_or(other).clamp(batch, other) + time_for(call.bytes as u64)
+                let bytes = call.bytes.max(call.commit_bytes);
+                self.expected_time_max(call).unwrap_or(other).clamp(batch, other) + time_for(bytes as u64)
             }
-            Work::Transaction => other + time_for(call.bytes as u64),
+            Work::Transaction => other + time_for(call.bytes.max(call.commit_bytes) as u64),
             Work::Sync | Work::Bulk | Work::Chunk => other + time_for(self.partition_bytes.max(self.received_bytes)),
         }
     }
@@ -270,6 +310,12 @@ impl Timing {
     /// Whether an fsync may have to write a copy or many long batches.
     fn follows_many_bytes(&self, sync: &Call) -> bool {
         self.copying_until.max(self.saturated_until) > sync.started
+    }
+
+    /// Whether the recent batches were long because of what they have written. A store may make even a small write
+    /// wait until it has flushed those bytes.
+    fn writes_many_bytes(&self) -> bool {
+        self.written_bytes > self.seconds * (BYTES_PER_SECOND_MIN / 2) as f64
     }
 
     fn overlaps_bulk(&self, call: &Call, now: Duration) -> bool {
@@ -303,7 +349,8 @@ impl Call {
     /// Whether the call writes only records, or one small command of the application.
     fn is_small(&self) -> bool {
         let commands_max = usize::from(self.work == Work::Batch);
-        self.commands.is_some_and(|commands| commands <= commands_max) && self.bytes <= SMALL_BYTES
+        self.commands.is_some_and(|commands| commands <= commands_max)
+            && self.bytes.max(self.written_bytes) <= SMALL_BYTES
     }
 
     const fn is_bulk(&self) -> bool {
@@ -351,6 +398,43 @@ mod tests {
             assert!(timing.is_busy(now) && !timing.is_busy(now + at(3)));
             assert_eq!(timing.is_slow(now), is_slow);
         }
+    }
+
+    /// Runs a batch with one tiny command, and returns the time of its end.
+    fn run_command(timing: &mut Timing, now: Duration, written_bytes: usize, millis: u64) -> Duration {
+        let number = timing.begin(Work::Batch, now);
+        let end = now + Duration::from_millis(millis);
+
+        timing.set_size(number, 1, 100);
+        timing.set_written_bytes(number, written_bytes);
+        timing.end(number, end);
+        end
+    }
+
+    #[test]
+    fn neither_large_writes_nor_a_wait_for_their_flush_make_a_store_slow() {
+        for (written_bytes, is_slow) in [(1 << 20, false), (10 << 10, true)] {
+            let mut timing = timing();
+            let now = (0..5).fold(at(0), |now, _| run_command(&mut timing, now, written_bytes, 400));
+            assert!(!timing.is_slow(now));
+
+            let now = run_command(&mut timing, now, 10, 2000);
+            assert_eq!(timing.is_slow(now), is_slow);
+        }
+    }
+
+    #[test]
+    fn a_batch_is_hung_only_if_one_of_its_commits_is_overdue() {
+        let mut timing = timing();
+        let start = (0..40).fold(at(0), |now, _| run_batch(&mut timing, now, 40, 1));
+        let number = timing.begin(Work::Batch, start);
+        timing.set_size(number, 1000, 100_000);
+
+        for second in 0..100 {
+            assert!(!timing.is_hung(start + at(second)));
+            timing.begin_large_commit(number, BATCH_BYTES_MAX, start + at(second));
+        }
+        assert!(timing.is_busy(start + at(107)) && timing.is_hung(start + at(109)));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! An apply thread whose batches take simulated time.
 
+use super::CLOCK_LAG;
 use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Done, Job};
 use raftyard_testkit::Rng;
@@ -12,6 +13,8 @@ pub(crate) struct BatchCost {
     /// Each batch also takes a random part of this time.
     pub(crate) jitter: Duration,
     pub(crate) seed: u64,
+    /// Whether the node's monitor sees the time per byte. Otherwise, only the core does.
+    pub(crate) is_measured: bool,
 }
 
 impl BatchCost {
@@ -30,6 +33,8 @@ pub(super) struct Batches {
     waiting: Vec<Job>,
     running: Vec<Job>,
     ends_at: Instant,
+    /// The cost of the running batch, as the monitor sees it.
+    measured_per_byte: Duration,
 }
 
 impl Batches {
@@ -50,7 +55,11 @@ impl Batches {
 
         for job in self.running.drain(..) {
             match job.batch_bytes() {
-                Some(_) => results.extend(Job::run_batch(vec![job])),
+                Some(bytes) => {
+                    CLOCK_LAG.set(self.measured_per_byte * bytes as u32);
+                    results.extend(Job::run_batch(vec![job]));
+                    CLOCK_LAG.take();
+                }
                 None => results.push(job.run()),
             }
         }
@@ -58,6 +67,7 @@ impl Batches {
         self.running.append(&mut self.waiting);
         let bytes: usize = self.running.iter().filter_map(Job::batch_bytes).sum();
         if bytes > 0 {
+            self.measured_per_byte = self.cost.per_byte * u32::from(self.cost.is_measured);
             self.ends_at = now.after(self.cost.draw(bytes));
         }
         results

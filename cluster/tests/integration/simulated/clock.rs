@@ -1,6 +1,6 @@
 //! The time and the random numbers of all simulated nodes.
 
-use super::{JOB_DELAY, STEP};
+use super::{CLOCK_LAG, JOB_DELAY, STEP};
 use raftyard_cluster::simulation::{BoxFuture, Environment};
 use raftyard_raft::Instant;
 use raftyard_testkit::Rng;
@@ -44,7 +44,7 @@ impl Clock {
 
 impl Environment for Clock {
     fn now(&self) -> Duration {
-        Duration::from_nanos(self.instant().0)
+        Duration::from_nanos(self.instant().0).saturating_sub(CLOCK_LAG.get())
     }
 
     fn timestamp(&self) -> u64 {

@@ -51,6 +51,13 @@ const MAILBOX_MAX: usize = 8192;
 
 thread_local! {
     static JOB_DELAY: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// How far the clock is set back, so that a batch that runs at its end appears to have taken time.
+    static CLOCK_LAG: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+/// A store calls this in its commit if its [cost is measured](BatchCost::is_measured).
+pub(crate) fn catch_up_clock() {
+    CLOCK_LAG.take();
 }
 
 /// A store calls this to delay the result of the command, query or measurement that it is working on.
@@ -100,6 +107,8 @@ pub(crate) struct Simulation {
     /// Whether the nodes that open from now on have the format of release 0.1.5.
     pub(crate) has_format_3: bool,
     pub(crate) applies_one_entry_per_job: bool,
+    /// Whether the nodes have the election timeouts of a real node.
+    pub(crate) has_default_timeouts: bool,
 }
 
 impl Simulation {
@@ -132,6 +141,11 @@ impl Simulation {
         let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };
         if self.applies_one_entry_per_job {
             limits.apply_bytes_max = 1;
+        }
+        if !self.has_default_timeouts {
+            limits.heartbeat_interval = Duration::from_millis(40);
+            limits.raft.election_timeout_min = Duration::from_millis(200);
+            limits.raft.election_timeout_max = Duration::from_millis(400);
         }
         let core = disk.open_core(id, boot, limits, &prepared, self.clock.instant());
         self.network.borrow_mut().resolvers.insert(id, prepared.resolver());
@@ -327,16 +341,13 @@ impl Disk {
         };
         let (wal, recovered) = Wal::open(&mut self.files, wal_config, boot).unwrap();
 
-        let mut config = CoreConfig {
+        let config = CoreConfig {
             node: NodeId(id),
             store: self.id,
             boot,
             peers: (1..=NODES_MAX).filter(|peer| *peer != id).map(NodeId).collect(),
-            heartbeat_interval: Duration::from_millis(40),
             ..limits
         };
-        config.raft.election_timeout_min = Duration::from_millis(200);
-        config.raft.election_timeout_max = Duration::from_millis(400);
 
         let machines = Arc::new(ApplyThreads::with_store(0, prepared.store()));
         let mut load = |wal: &Wal, group| wal.load_snapshot(&mut self.files, group);

@@ -92,10 +92,11 @@ impl Admission {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
         let units = units_of(bytes);
+        let skips_windows = joins_fast_turn(&replicas[row], units) && replicas.proposals < cx.store_window;
         let waits = held
             || has_used_share(cx, replicas, wal, row)
             || self.backlog.of(group) > 0
-            || (!joins_fast_turn(&replicas[row], units) && exceeded_window(cx, replicas, row, units).is_some());
+            || (!skips_windows && exceeded_window(cx, replicas, row, units).is_some());
         if waits {
             self.check_waiting(cx, replicas, row, bytes, held)?;
         }

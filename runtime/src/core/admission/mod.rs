@@ -8,6 +8,7 @@ pub(super) mod fairness;
 mod late_burst;
 pub(super) mod proposals;
 mod remaining_time;
+mod store_window;
 mod waiting_time;
 
 use crate::core::context::Context;
@@ -23,6 +24,7 @@ use backlog::Backlog;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_storage::wal::Wal;
 use std::time::Duration;
+use store_window::StoreWindow;
 use waiting_time::WaitingTime;
 
 /// The waiting proposals and the accounts of a core.
@@ -36,6 +38,7 @@ pub(super) struct Admission {
     /// Until this time, the last part of the core's capacity is reserved for light groups.
     crowded_until: Instant,
     waiting_time: WaitingTime,
+    store_window: StoreWindow,
     accounts: Accounts,
 }
 
@@ -99,6 +102,12 @@ impl Admission {
         }
     }
 
+    /// Call this after the results of jobs. `proposals_before` were in flight until then.
+    #[inline]
+    pub(super) fn handle_results(&mut self, cx: &mut Context, replicas: &ReplicaTable, proposals_before: usize) {
+        self.store_window.handle_results(cx, proposals_before, replicas.proposals);
+    }
+
     pub(super) fn handle_heartbeat(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
         self.accounts.roll_window(cx.now);
 
@@ -106,6 +115,7 @@ impl Admission {
             cx.answer(Answer::Propose(abandoned.reply, Err(ProposeError::NotProposed(out_of_time(cx)))));
         }
 
+        self.store_window.handle_heartbeat(cx, replicas.proposals);
         self.waiting_time.review(cx, replicas, &mut self.backlog);
         // A window also opens when a leader steps down or a proposal times out.
         self.blocked_at = None;

@@ -8,11 +8,13 @@
 //!    must be able to complete those proposals within the target latency. A group that has just been fast is exempt, because it
 //!    evidently does not share the bottleneck. So is the group that a store applies in memory.
 //!
+//! Some stores have a [third window](super::store_window).
+//!
 //! A proposal beyond a window waits in the backlog, so that a burst is absorbed. If it cannot be appended early enough, it is
 //! rejected, and the group or the core counts as *overloaded*. While that lasts, proposals beyond the window are rejected at once.
 
 use super::backlog::Backlog;
-use super::late_burst;
+use super::{late_burst, store_window};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
@@ -49,6 +51,10 @@ pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, row: Row, u
     let (replica, now) = (&replicas[row], Tick::of(cx.now));
     if !fits_group(cx, replicas, replica, now, units) || replicas.lagging.is_throttled(row, &replica.raft, cx.now) {
         Some(Window::Group)
+    } else if replicas.proposals >= cx.store_window
+        && let Some(window) = store_window::exceeded_share(cx, replicas, replica)
+    {
+        Some(window)
     } else if replicas.first_proposals.units < cx.throughput.window()
         || fits_busy_core(cx, replicas, replica, now, units)
     {

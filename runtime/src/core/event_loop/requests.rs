@@ -63,7 +63,7 @@ impl Core {
             Request::Spawn(task) => drop(task),
             // A driver that has sockets intercepts this request.
             Request::Accept(connection) => drop(connection),
-            Request::Done(done) => self.handle_done(done),
+            Request::Done(done) => self.handle_single_result(done),
             Request::CreateGroup { .. }
             | Request::AdoptGroup { .. }
             | Request::CloseGroup { .. }

@@ -13,6 +13,8 @@ impl Core {
     /// Handles the results of several jobs, in order. This is faster than passing each of them as a `Request::Done`.
     pub fn handle_results(&mut self, now: Instant, results: &mut VecDeque<Done>) {
         self.host.cx.now = now;
+        let proposals = self.host.replicas.proposals;
+
         while !results.is_empty() {
             let count = results.len().min(Self::PREFETCH_MAX);
             results.iter().skip(count).take(count).filter_map(Done::work).for_each(prefetch);
@@ -26,10 +28,17 @@ impl Core {
                 }
             }
         }
+        self.admission.handle_results(&mut self.host.cx, &self.host.replicas, proposals);
+    }
+
+    pub(super) fn handle_single_result(&mut self, done: Done) {
+        let proposals = self.host.replicas.proposals;
+        self.handle_done(done);
+        self.admission.handle_results(&mut self.host.cx, &self.host.replicas, proposals);
     }
 
     #[inline]
-    pub(super) fn handle_done(&mut self, Done(finished): Done) {
+    fn handle_done(&mut self, Done(finished): Done) {
         self.host.cx.jobs.note_done();
         let mut work = match finished {
             Finished::Work(work) => work,
