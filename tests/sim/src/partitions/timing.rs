@@ -25,12 +25,28 @@ const SEEDS_PER_TIMED_STORM: u64 = 4;
 const STORM_PARTITION_BYTES: u32 = 40;
 /// Maximum size of a snapshot's chunk, and of a step of a checksum.
 pub(super) const CHUNK_BYTES_MAX: usize = 64;
+/// One in this many storms has stores that fill a batch with one or two commands.
+const SEEDS_PER_STORM_WITH_LARGE_WRITES: u64 = 3;
+/// A store under pressure flushes its buffer when that has this many real bytes.
+const BUFFER_BYTES: u64 = 64;
+const FLUSH_TIME: Duration = Duration::from_millis(1500);
+/// Maximum delay of a commit under pressure, unless it waits for a flush.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(200);
+/// The response to this query continues with [`padding`].
+pub(super) const PADDED_QUERY: &str = "padded";
+
+/// Returns more bytes than any node's `entry_bytes_max`.
+pub(super) fn padding() -> Vec<u8> {
+    (0..251).collect::<Vec<u8>>().repeat(68)
+}
 
 /// The time that each kind of call takes per byte. The default is an instant store.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Speeds {
     pub(super) apply: Duration,
     pub(super) commit: Duration,
+    /// The same for a store that slows down as its buffer fills. With an empty buffer, it is ten times as fast.
+    pub(super) commit_under_pressure: Duration,
     sync: Duration,
     snapshot: Duration,
     read_chunk: Duration,
@@ -68,6 +84,17 @@ impl Speeds {
         }
     }
 
+    /// The time for which a commit of `bytes` sleeps or blocks, if the store has committed `earlier` bytes before.
+    fn pressure_time(&self, earlier: u64, bytes: u64) -> Duration {
+        let buffered = earlier % BUFFER_BYTES;
+        if buffered + bytes >= BUFFER_BYTES && !self.commit_under_pressure.is_zero() {
+            return FLUSH_TIME;
+        }
+
+        let tenths = 1 + (buffered * 10 / BUFFER_BYTES) as u32;
+        (self.commit_under_pressure * bytes as u32 * tenths / 10).min(COMMIT_DELAY_MAX)
+    }
+
     fn time(&self, per_byte: Duration, bytes: u64) -> Duration {
         (per_byte * bytes as u32).min(self.call_max)
     }
@@ -91,6 +118,8 @@ pub(crate) struct StoreTiming {
     pub(super) speeds: Speeds,
     /// The store shifts its sizes left by this many bits, so that few real bytes stand for many.
     pub(super) size_shift: u32,
+    /// The bytes that a batch reports as written for each byte of its commands.
+    pub(super) write_factor: usize,
     /// The node's index, and the receiver of its events.
     pub(super) observer: Option<(usize, Sender<(usize, StoreEvent)>)>,
 }
@@ -104,8 +133,14 @@ impl StoreTiming {
 }
 
 impl World {
-    /// Gives the stores of some storms finite speeds.
+    /// Gives the stores of some storms large writes or finite speeds.
     pub(super) fn choose_storm_speeds(&mut self, seed: u64) {
+        if seed % SEEDS_PER_STORM_WITH_LARGE_WRITES == 1 {
+            // Each node ends its batches after different commands.
+            for (index, node) in self.nodes.iter_mut().enumerate() {
+                node.store_timing.write_factor = (2 << 20) >> (index % 2);
+            }
+        }
         if seed % SEEDS_PER_TIMED_STORM != 2 {
             return;
         }
@@ -126,6 +161,7 @@ pub(super) struct TimedStore {
     store: FlawedStore,
     timing: StoreTiming,
     unsynced_bytes: Arc<AtomicU64>,
+    committed_bytes: AtomicU64,
     chunk_reads: ChunkReads,
 }
 
@@ -149,7 +185,13 @@ impl ChunkReads {
 
 impl TimedStore {
     pub(super) fn new(store: FlawedStore, timing: &StoreTiming) -> TimedStore {
-        TimedStore { store, timing: timing.clone(), unsynced_bytes: Arc::default(), chunk_reads: ChunkReads::default() }
+        TimedStore {
+            store,
+            timing: timing.clone(),
+            unsynced_bytes: Arc::default(),
+            committed_bytes: AtomicU64::new(0),
+            chunk_reads: ChunkReads::default(),
+        }
     }
 
     fn bytes_in(&self, range: &KeyRange) -> u64 {
@@ -177,7 +219,8 @@ impl PartitionStore for TimedStore {
     }
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
-        self.store.read(query)
+        let value = self.store.read(query)?;
+        Ok(if query.data == PADDED_QUERY { [value.into(), padding()].concat().into() } else { value })
     }
 
     fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
@@ -274,6 +317,10 @@ impl WriteBatch for Batch<'_> {
         self.batch.apply(command)
     }
 
+    fn written_bytes(&self) -> usize {
+        self.bytes as usize * self.store.timing.write_factor
+    }
+
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
         self.batch.clear(range)?;
         work_for(self.store.time_for(self.store.timing.speeds.clear, range))
@@ -291,7 +338,8 @@ impl WriteBatch for Batch<'_> {
 impl<'a> Batch<'a> {
     fn commit_with(self, commit: impl FnOnce(Box<dyn WriteBatch + 'a>) -> io::Result<()>) -> io::Result<()> {
         let speeds = &self.store.timing.speeds;
-        prolong_next_pause(speeds.time(speeds.commit, self.bytes));
+        let earlier = self.store.committed_bytes.fetch_add(self.bytes, Ordering::Relaxed);
+        prolong_next_pause(speeds.time(speeds.commit, self.bytes) + speeds.pressure_time(earlier, self.bytes));
         commit(self.batch)?;
 
         self.store.unsynced_bytes.fetch_add(self.bytes, Ordering::Relaxed);

@@ -5,6 +5,7 @@ use super::deletions::Deletions;
 use super::executor::{Clock, Executor};
 use super::history::{History, Started};
 use super::life::Story;
+use super::timing::{PADDED_QUERY, padding};
 use super::{KEYS, node_spec};
 use crate::shape::Shape;
 use bytes::Bytes;
@@ -20,6 +21,8 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The reads of one in this many keys have large responses.
+const KEYS_PER_LARGE_VALUE: u8 = 5;
 const JOINT_POLLS_MAX: usize = 600;
 
 /// The state that the tasks of all nodes share with the world.
@@ -197,10 +200,20 @@ impl Task {
         let result = match started.write.clone() {
             Some(write) if self.rng.chance(70) => self.cluster.propose_exactly_once(vec![key], write).await,
             Some(write) => self.cluster.propose(vec![key], write).await,
+            None if key.is_multiple_of(KEYS_PER_LARGE_VALUE) => self.read_padded(key).await,
             None => self.cluster.read(vec![key], "").await,
         };
 
         self.finish(started, result)
+    }
+
+    /// Reads a value in a response that needs several frames.
+    async fn read_padded(&self, key: u8) -> Result<Bytes, RequestError> {
+        let response = self.cluster.read(vec![key], PADDED_QUERY).await?;
+        let value = response.strip_suffix(&padding()[..]);
+
+        self.check(value.map(drop).ok_or_else(|| "a large response is corrupt".to_owned()));
+        Ok(response.slice_ref(value.unwrap_or_default()))
     }
 
     /// Returns whether the write has succeeded.

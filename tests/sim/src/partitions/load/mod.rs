@@ -30,6 +30,8 @@ use work::Work;
 const LOAD_STREAM: u64 = 20;
 /// The random stream that decides whether small neighbours merge during the work.
 const MERGES_STREAM: u64 = 22;
+/// In one of this many schedules, the stores report what they write, and slow down gradually.
+const SEEDS_PER_PRESSURE: u64 = 3;
 /// The initial size of each value.
 const VALUE_BYTES: u32 = 128;
 /// Each real byte stands for 256 KiB, so a key starts with 32 MiB.
@@ -48,6 +50,7 @@ pub const LOAD_CLASSES: &[&str] = &[
     "light load",
     "bulk load",
     "hot spot",
+    "stores under pressure",
     "work: none",
     "work: addition",
     "work: draining",
@@ -118,6 +121,9 @@ impl World {
     }
 
     fn install_timed_nodes(&mut self, seed: u64, traffic: Traffic) {
+        let has_pressure = seed % SEEDS_PER_PRESSURE == 1;
+        self.coverage.record_many("stores under pressure", has_pressure.into());
+
         let config = self.cluster_config().clone();
         let partition_bytes = VALUE_BYTES * u32::from(KEYS) / (config.initial_splits.len() as u32 + 1);
         let installation = match self.rng.below(10) {
@@ -136,7 +142,9 @@ impl World {
             // A node that is slower than its leaders falls behind under a heavy load.
             let per_byte = per_command_byte / (1 + self.rng.below(2) as u32);
             let mut speeds = Speeds::random(&mut self.rng, partition_bytes, installation, CALL_MAX);
-            if works_in_commit {
+            if has_pressure {
+                speeds.commit_under_pressure = per_byte;
+            } else if works_in_commit {
                 speeds.commit = per_byte;
             } else {
                 speeds.apply = per_byte;
@@ -144,7 +152,8 @@ impl World {
             self.log(|_| format!("node {}: {speeds:?}", node + 1));
 
             let observer = Some((node, sender.clone()));
-            self.nodes[node].store_timing = StoreTiming { speeds, size_shift: SIZE_SHIFT, observer };
+            let write_factor = usize::from(has_pressure) << SIZE_SHIFT;
+            self.nodes[node].store_timing = StoreTiming { speeds, size_shift: SIZE_SHIFT, write_factor, observer };
             self.nodes[node].installation = Some(Installation::new(config.clone(), seed));
         }
     }
