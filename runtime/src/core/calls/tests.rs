@@ -283,7 +283,8 @@ fn call_with_large_reply(deadline: Deadline, data: &Bytes) -> (Fixture, Result, 
     let mut parts = Vec::new();
     while !fixture.calls.replies.is_empty() {
         fixture.calls.resume(&mut fixture.host.call_view());
-        let sent = fixture.sent();
+        let mut sent = fixture.sent();
+        sent.retain(|frame| frame.kind == FrameKind::CallReply);
         assert!((1..=3).contains(&sent.len()), "the send buffer stays short");
         parts.extend(sent);
     }
