@@ -241,11 +241,14 @@ static raftyard_code partition_begin(void *state, void **batch, raftyard_output 
 }
 
 static raftyard_code partition_apply(void *state, const raftyard_request *command, raftyard_output *output) {
-    // Reporting the hash from Go would cost another call through cgo.
-    uint64_t hash = 0;
-    raftyard_code code = CALL(state, OP_APPLY, .in = command, .out = &hash);
+    // Reporting these from Go would cost further calls through cgo.
+    struct {
+        uint64_t hash, written_bytes;
+    } results = {0, 0};
+    raftyard_code code = CALL(state, OP_APPLY, .in = command, .out = &results);
 
-    if (hash != 0) raftyard_output_report_writes(output, hash);
+    if (results.hash != 0) raftyard_output_report_writes(output, results.hash);
+    if (results.written_bytes != 0) raftyard_output_report_written_bytes(output, results.written_bytes);
     return code;
 }
 

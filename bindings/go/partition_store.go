@@ -71,6 +71,13 @@ type WritesHasher interface {
 	WritesHash() uint64
 }
 
+// A WritesSizer is a [WriteBatch] whose size the cluster limits. When the batch has written 4 MiB, the cluster commits
+// it and continues in a new one. The cluster also admits only as many commands as the store would write soon.
+type WritesSizer interface {
+	// WrittenBytes returns about how many bytes the batch has written so far.
+	WrittenBytes() int
+}
+
 // PartitionStoreDefaults implements the optional methods of a [PartitionStore].
 type PartitionStoreDefaults struct{}
 
@@ -100,7 +107,8 @@ func (s partitionStoreCallee) handle(c call) error {
 	case C.OP_BEGIN:
 		batch, err := s.Begin()
 		hasher, _ := batch.(WritesHasher)
-		return c.returnCallee(&batchCallee{WriteBatch: batch, hasher: hasher}, batch == nil, err)
+		sizer, _ := batch.(WritesSizer)
+		return c.returnCallee(&batchCallee{WriteBatch: batch, hasher: hasher, sizer: sizer}, batch == nil, err)
 	case C.OP_SYNC:
 		return s.Sync()
 	case C.OP_READ:
@@ -150,8 +158,9 @@ func (s partitionStoreCallee) scan(c call, direction Direction) error {
 
 type batchCallee struct {
 	WriteBatch
-	// hasher is the batch, or nil.
+	// hasher and sizer are each the batch, or nil.
 	hasher WritesHasher
+	sizer  WritesSizer
 	// buffer holds the bytes of the last command.
 	buffer []byte
 }
@@ -164,8 +173,12 @@ func (b *batchCallee) handle(c call) error {
 		}
 
 		response, err := b.Apply(goRequest((*C.raftyard_request)(args.in), &b.buffer))
+		results := (*[2]uint64)(args.out)
 		if err == nil && b.hasher != nil {
-			*(*uint64)(args.out) = b.hasher.WritesHash()
+			results[0] = b.hasher.WritesHash()
+		}
+		if err == nil && b.sizer != nil {
+			results[1] = uint64(max(0, b.sizer.WrittenBytes()))
 		}
 		return c.returnBytes(response, err)
 	case C.OP_CLEAR:

@@ -2053,6 +2053,11 @@ raftyard_code raftyard_output_respond_all(struct raftyard_output *output,
 // commands are batched.
 raftyard_code raftyard_output_report_writes(struct raftyard_output *output, uint64_t hash);
 
+// Reports about how many bytes the batch has written so far, in the `apply` callback of a partition store. When that
+// reaches 4 MiB, the cluster commits the batch and continues in a new one. It also admits only as many commands as the
+// store would write soon.
+raftyard_code raftyard_output_report_written_bytes(struct raftyard_output *output, size_t bytes);
+
 // Adds a record to the result of the `records` callback.
 raftyard_code raftyard_output_add_record(struct raftyard_output *output,
                                          struct raftyard_bytes key,

@@ -23,6 +23,7 @@ const (
 const batchCountOffset = 8
 
 var _ raftyard.WritesHasher = (*batch)(nil)
+var _ raftyard.WritesSizer = (*batch)(nil)
 
 type batch struct {
 	store       *Store
@@ -85,6 +86,10 @@ func (b *batch) applyWithoutPanic(command raftyard.Request) (response []byte, er
 
 func (b *batch) WritesHash() uint64 {
 	return b.transaction.hash()
+}
+
+func (b *batch) WrittenBytes() int {
+	return b.changes.Len()
 }
 
 // A savepoint is the size of a batch before a command.

@@ -33,6 +33,7 @@ pub struct Output {
     /// The responses by slot. The list is empty while all responses are.
     pub(super) responses: Vec<Bytes>,
     pub(super) writes_hash: Option<u64>,
+    pub(super) written_bytes: Option<usize>,
     commands: usize,
     /// Whether the callback can fail for some groups and succeed for the others.
     has_groups: bool,
@@ -93,6 +94,17 @@ pub unsafe extern "C" fn raftyard_output_respond_all(
 pub extern "C" fn raftyard_output_report_writes(output: Option<&mut Output>, hash: u64) -> Code {
     update(output, |output| {
         output.writes_hash = Some(hash);
+        Ok(())
+    })
+}
+
+/// Reports about how many bytes the batch has written so far, in the `apply` callback of a partition store. When that
+/// reaches 4 MiB, the cluster commits the batch and continues in a new one. It also admits only as many commands as the
+/// store would write soon.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_output_report_written_bytes(output: Option<&mut Output>, bytes: usize) -> Code {
+    update(output, |output| {
+        output.written_bytes = Some(bytes);
         Ok(())
     })
 }

@@ -168,6 +168,7 @@ pub(crate) struct ForeignPartitions(pub(crate) Arc<Foreign<PartitionCallbacks>>)
 struct ForeignBatch<'a> {
     table: &'a PartitionCallbacks,
     batch: *mut c_void,
+    written_bytes: usize,
 }
 
 impl PartitionStore for ForeignPartitions {
@@ -178,7 +179,7 @@ impl PartitionStore for ForeignPartitions {
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
         let (table, mut batch) = (&self.0.table, ptr::null_mut());
         demand!(table, begin(self.0.state.0, &raw mut batch))?;
-        Ok(Box::new(ForeignBatch { table, batch }))
+        Ok(Box::new(ForeignBatch { table, batch, written_bytes: 0 }))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -265,7 +266,12 @@ impl WriteBatch for ForeignBatch<'_> {
         if let Some(hash) = output.writes_hash {
             command.report_writes(hash);
         }
+        self.written_bytes = output.written_bytes.unwrap_or(self.written_bytes);
         Ok(output.into_bytes())
+    }
+
+    fn written_bytes(&self) -> usize {
+        self.written_bytes
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -55,6 +55,8 @@ public:
     virtual void clear(Range range) = 0;
     // Writes the batch and the records atomically and visibly. It need not fsync them.
     virtual void commit(Records records) = 0;
+    // Returns the size of the batch so far, as raftyard_output_report_written_bytes describes, or 0.
+    virtual size_t written_bytes() const { return 0; }
 };
 
 // raftyard_partition_callbacks describes each method, and which calls may overlap. The store outlives its batches,
@@ -108,6 +110,7 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
         return guard(output, [&] {
             write(output, as<WriteBatch>(batch).apply(view(*command)));
             if (uint64_t hash = as<WriteBatch>(batch).writes_hash()) raftyard_output_report_writes(output, hash);
+            raftyard_output_report_written_bytes(output, as<WriteBatch>(batch).written_bytes());
         });
     };
     table.clear = [](void *batch, const raftyard_range *range, raftyard_output *output) {

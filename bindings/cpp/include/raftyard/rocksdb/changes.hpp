@@ -45,6 +45,9 @@ public:
         return false;
     }
 
+    // Includes the changes that were overwritten or undone, because they still use memory.
+    size_t bytes() const { return copied_bytes_; }
+
     // Starts a command, whose changes `roll_back` undoes.
     void set_savepoint() {
         undo_log_.clear();

@@ -207,6 +207,7 @@ public:
     }
 
     uint64_t writes_hash() const override { return writes_hash_; }
+    size_t written_bytes() const override { return changes_.bytes(); }
 
     void clear(Range range) override {
         Bounds bounds(range);
