@@ -266,4 +266,8 @@ impl PartitionStore for FaultyLsm {
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
         self.lsm.measure(range)
     }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.lsm.known_damage(range)
+    }
 }

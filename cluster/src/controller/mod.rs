@@ -246,6 +246,7 @@ async fn run_partitions(views: Arc<NodeViews>, auditor: Arc<Auditor>, replicas: 
     let groups = join3(visits, groups::watch_events(node, network, local), calls.run());
     let pings = join(watchdog::ping_doubted_nodes(network), network.find_bridges(encode(&Message::Ping)));
     let timers = join(presync::sync_at_intervals(storage), pings);
+    let marks = join(auditor.watch_known_damage(), auditor.save_marks());
 
-    join4(groups, timers, auditor.save_marks(), write_behind::store_catalog(storage)).await;
+    join4(groups, timers, marks, write_behind::store_catalog(storage)).await;
 }

@@ -17,6 +17,7 @@ pub(super) struct Concurrent {
     pub(super) on_event: Option<fn()>,
     pub(super) on_sync: Option<Box<dyn Fn() -> io::Result<()> + Send + Sync>>,
     pub(super) commits_separately: bool,
+    pub(super) known_damage: Option<fn(&KeyRange) -> bool>,
 }
 
 impl Concurrent {
@@ -48,6 +49,10 @@ impl PartitionStore for Concurrent {
 
     fn on_event(&self, _: &PartitionEvent) {
         self.on_event.iter().for_each(|handle| handle());
+    }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.known_damage?(range).then(|| io::Error::other("block 7 is bad"))
     }
 
     fn read(&self, _: Request<'_>) -> io::Result<Bytes> {

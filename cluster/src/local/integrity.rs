@@ -10,7 +10,7 @@ use super::{Local, ReplicaIntegrity};
 use crate::catalog::Manifest;
 use crate::erased::OrderedMap;
 use crate::lock::lock;
-use crate::partition::Record;
+use crate::partition::{Phase, Record};
 use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica, Stop};
 use crate::range::{Descriptor, KeyRange};
 use crate::store::error::StoreErrorKind;
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::store::Store;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fmt, io};
@@ -27,6 +27,8 @@ use std::{fmt, io};
 const SYMPTOMS_MAX: usize = 256;
 /// Maximum number of ranges whose earlier failure the node remembers.
 const FAILED_RANGES_MAX: usize = 1024;
+/// Maximum number of ranges whose damage the operator has accepted. A dropped range is quarantined again.
+const ACCEPTED_DAMAGE_MAX: usize = 1024;
 
 /// A call on which the store has failed without naming the kind of its failure.
 #[derive(Clone, Debug)]
@@ -51,6 +53,8 @@ pub(crate) struct Integrity {
     stops: Mutex<OrderedMap<GroupId, Stop>>,
     /// The first keys of some ranges on which the store has failed since the node started.
     failed_ranges: Mutex<BTreeSet<Bytes>>,
+    /// The ranges that the operator has trusted despite their known damage, with the store's description of it.
+    accepted_damage: Mutex<VecDeque<(KeyRange, String)>>,
     /// A message means that a quarantine has started or ended.
     changed: (flume::Sender<()>, flume::Receiver<()>),
 }
@@ -65,6 +69,7 @@ impl Integrity {
             symptoms: Mutex::default(),
             stops: Mutex::default(),
             failed_ranges: Mutex::default(),
+            accepted_damage: Mutex::default(),
             changed: flume::bounded(1),
         }
     }
@@ -188,8 +193,58 @@ impl Local {
         }
     }
 
+    /// Whether the store's background work has found damage in any range. This does not block.
+    pub(crate) fn has_known_damage(&self) -> io::Result<bool> {
+        self.catch_panic(|local| Ok(local.store.known_damage(&KeyRange::default()).is_some()))
+    }
+
+    /// Quarantines the replicas in whose data the store's background work has found damage. This blocks.
+    pub(crate) fn quarantine_known_damage(&self) -> io::Result<()> {
+        let groups: Vec<GroupId> = self.table().owners().map(|row| row.record.group()).collect();
+
+        // The first question spares the sound partitions the wait for their scope.
+        for group in groups.into_iter().filter(|group| self.new_damage(*group).is_some()) {
+            // Without the scope, a snapshot could replace the data between the store's answer and the mark.
+            self.view_group(group, |_| {
+                if let Some((range, error)) = self.new_damage(group) {
+                    self.quarantine(&range, QuarantineReason::Corrupt, &error);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns a partition's range and its known damage, unless that damage needs no further quarantine.
+    fn new_damage(&self, group: GroupId) -> Option<(KeyRange, String)> {
+        let record = self.hosted(group)?.record;
+        if record.phase == Phase::Merged || self.mark_of(&record).has_store_failed() {
+            return None;
+        }
+
+        let range = &record.descriptor.range;
+        let error = self.store.known_damage(range)?.to_string();
+
+        let accepted = lock(&self.integrity.accepted_damage);
+        let is_accepted = accepted.iter().any(|(keys, known)| keys.overlaps(range) && *known == error);
+        (!is_accepted).then(|| (range.clone(), error))
+    }
+
+    /// Keeps the damage that the store knows by now from undoing the operator's decision to trust a range. The
+    /// operator could otherwise never save the readable keys of a last copy.
+    pub(super) fn accept_known_damage(&self, range: &KeyRange) {
+        let Ok(Some(error)) = self.catch_panic(|local| Ok(local.store.known_damage(range))) else { return };
+
+        let mut accepted = lock(&self.integrity.accepted_damage);
+        accepted.push_back((range.clone(), error.to_string()));
+        if accepted.len() > ACCEPTED_DAMAGE_MAX {
+            accepted.pop_front();
+        }
+    }
+
     /// Removes the mark of a range, because the program has decided that its data is sound.
     pub(crate) fn end_quarantine(&self, range: &KeyRange) {
+        self.accept_known_damage(range);
         self.update_mark(range, |_| Mark::default());
     }
 

@@ -156,6 +156,10 @@ impl ReplicaIntegrity {
         self.local.note_store_error(partition, error, symptom);
     }
 
+    pub(crate) fn has_known_damage(&self) -> io::Result<bool> {
+        self.local.has_known_damage()
+    }
+
     pub(crate) fn take_symptoms(&self) -> OrderedMap<GroupId, Symptom> {
         self.local.integrity.take_symptoms()
     }
@@ -261,6 +265,10 @@ impl BlockingStore {
 
     pub(crate) fn sync_with_marks(&self) -> io::Result<()> {
         self.local.sync_with_marks()
+    }
+
+    pub(crate) fn quarantine_known_damage(&self) -> io::Result<()> {
+        self.local.quarantine_known_damage()
     }
 
     pub(crate) fn probe(&self) -> io::Result<()> {

@@ -118,6 +118,18 @@ pub trait PartitionStore: Send + Sync + 'static {
         Ok(None)
     }
 
+    /// Returns the corruption or the unreadable sector that background work, such as a compaction, has found in your
+    /// data in `range`. Raftyard then quarantines the replica, as it does after a
+    /// [`Corrupt`](crate::StoreErrorKind::Corrupt) error.
+    ///
+    /// Report the damage until that data has been cleared or replaced, and never after that write has returned, or the
+    /// new copy is quarantined too. Raftyard calls this with the whole key space once per `poll_interval`, and then for
+    /// each partition if there is damage. This method must not block or read the disk. The default returns `None`.
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        let _ = range;
+        None
+    }
+
     /// Returns a checksum of your data in `range` at this moment, so that the cluster can compare replicas. Later writes must not affect
     /// it. Equal data must have an equal checksum on all nodes and in all versions of your store. The default returns `None`, and the
     /// replicas are then never compared.

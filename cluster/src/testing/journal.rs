@@ -167,6 +167,10 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
         self.store.has_data(range)
     }
 
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.store.known_damage(range)
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         self.store.snapshot(range)
     }

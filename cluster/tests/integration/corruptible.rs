@@ -30,6 +30,9 @@ pub(crate) struct CorruptibleStore {
 pub(crate) struct Faults {
     /// Every call that reads [`KEY`] fails with this error, until the key is deleted.
     pub(crate) error: Option<fn() -> io::Error>,
+    /// The store's background work has found this damage of [`KEY`], until the key is deleted. No call fails.
+    pub(crate) known_damage: Option<&'static str>,
+    pub(crate) damage_reports: usize,
     /// Whether the calls that read other keys fail too.
     pub(crate) fails_everywhere: bool,
     /// The store rejects the commands with this data as bad commands.
@@ -283,6 +286,14 @@ impl PartitionStore for CorruptibleStore {
         self.inner.measure(range)
     }
 
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        let mut faults = self.faults();
+        let damage = faults.known_damage.filter(|_| range.contains(KEY.as_bytes()))?;
+
+        faults.damage_reports += 1;
+        Some(io::Error::other(damage))
+    }
+
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
         self.faults().checksums += 1;
         if self.faults().lacks_checksums {
@@ -331,6 +342,7 @@ impl WriteBatch for Batch<'_> {
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
         let is_cured = range.contains(KEY.as_bytes()) && !self.store.faults().is_permanent;
         self.store.faults().error.take_if(|_| is_cured);
+        self.store.faults().known_damage.take_if(|_| is_cured);
         self.inner.clear(range)
     }
 

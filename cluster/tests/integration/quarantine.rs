@@ -63,6 +63,36 @@ fn a_replica_that_fails_on_a_command_is_replaced() {
 }
 
 #[test]
+fn damage_that_only_background_work_finds_replaces_only_its_replica() {
+    let fixture = Fixture::simulated_with(config(3, "m"));
+    fixture.hold_replacements(2);
+    fixture.store(2).faults().known_damage = Some("block 7 is bad");
+
+    fixture.expect_quarantined(&[(2, Corrupt)]);
+    assert_eq!(fixture.node(1).status().wait_on(&fixture).unwrap().partitions[0].quarantined, []);
+
+    fixture.node(2).set_maintenance(NodeId(2), false).wait_on(&fixture).unwrap();
+    fixture.wait_until("the replica is discarded", || fixture.store(2).faults().known_damage.is_none());
+    fixture.expect_repaired(&[1, 2, 3], "x");
+}
+
+#[test]
+fn a_trusted_last_copy_serves_despite_its_known_damage_until_more_is_found() {
+    let fixture = Fixture::simulated(1);
+    fixture.store(1).faults().known_damage = Some("block 7 is bad");
+    fixture.expect_quarantined(&[(1, Corrupt)]);
+
+    let node = fixture.node(1);
+    node.trust_replica(&route(node, KEY), NodeId(1)).wait_on(&fixture).unwrap();
+    fixture.store(1).faults().damage_reports = 0;
+    fixture.wait_until("several polls have passed", || fixture.store(1).faults().damage_reports > 8);
+    assert_eq!(node.read("a", "").wait_on(&fixture).unwrap(), "x");
+
+    fixture.store(1).faults().known_damage = Some("block 8 is bad");
+    fixture.expect_quarantined(&[(1, Corrupt)]);
+}
+
+#[test]
 fn a_checksum_that_fails_on_only_one_replica_quarantines_it() {
     let fixture = Fixture::simulated(3);
     fixture.hold_replacements(2);
@@ -272,4 +302,8 @@ fn a_node_without_a_catalog_reports_its_quarantine_to_the_program() {
 
     node.end_quarantine(&partition).wait().unwrap();
     assert_eq!(node.read("a", "").wait().unwrap(), "x");
+
+    store.faults().known_damage = Some("block 8 is bad");
+    let (_, replica) = raftyard_testkit::eventually("a quarantine", || node.quarantined_partitions().pop());
+    assert_eq!((replica.reason, &*replica.error), (Corrupt, "block 8 is bad"));
 }

@@ -88,6 +88,10 @@ impl PartitionStore for RecordedLsm {
     fn space(&self) -> io::Result<Option<Space>> {
         self.store.space()
     }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.store.known_damage(range)
+    }
 }
 
 struct Batch<'a> {

@@ -103,6 +103,21 @@ impl Auditor {
         }
     }
 
+    /// Quarantines the replicas in which the store's background work finds damage, although no request reads them.
+    pub(super) async fn watch_known_damage(&self) {
+        loop {
+            self.context.sleep(self.context.poll_interval()).await;
+
+            let result = match self.integrity.has_known_damage() {
+                Ok(true) => self.storage.unblock(BlockingStore::quarantine_known_damage).await,
+                other => other.map(drop),
+            };
+            if let Err(error) = result {
+                tracing::debug!(%error, "cannot ask the store for its known damage");
+            }
+        }
+    }
+
     /// Drops the state of a partition that needs no more visits.
     pub(super) fn forget(&self, group: GroupId) {
         self.integrity.forget_passed_stop(group);

@@ -50,6 +50,9 @@ impl Applying<'_, '_> {
         let own_part = KeyRange { start: range.start.clone(), end };
         let now = DataVersion { generation: record.descriptor.generation, index };
         if let Some((_, ruling)) = rulings.iter().find(|(node, _)| *node == local.own) {
+            if *ruling == Ruling::Trust {
+                local.accept_known_damage(&own_part);
+            }
             local.update_mark(&own_part, |mark| mark.after(*ruling, now));
         }
 

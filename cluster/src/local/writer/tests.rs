@@ -62,6 +62,33 @@ fn a_failed_view_makes_no_write_wait_for_another_partition() {
 }
 
 #[test]
+fn a_new_copy_is_not_quarantined_for_the_damage_of_its_predecessor() {
+    static IS_REPLACED: AtomicBool = AtomicBool::new(false);
+    static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
+
+    let known_damage = |range: &KeyRange| {
+        let is_damaged = range.contains(b"x") || !IS_REPLACED.load(Ordering::SeqCst);
+        HAS_ANSWERED.store(true, Ordering::SeqCst);
+        is_damaged
+    };
+    let local = load(Concurrent { known_damage: Some(known_damage), ..Concurrent::of(&two_partitions()) });
+
+    std::thread::scope(|scope| {
+        let replace = |_: &mut Transaction<'_>| {
+            scope.spawn(|| local.quarantine_known_damage().unwrap());
+            raftyard_testkit::wait_until("the store has answered", || HAS_ANSWERED.load(Ordering::SeqCst));
+
+            IS_REPLACED.store(true, Ordering::SeqCst);
+            Ok(())
+        };
+        local.write_group(LEFT, replace).unwrap();
+    });
+
+    let quarantined = local.quarantined_partitions();
+    assert!(quarantined.iter().map(|(partition, _)| partition.group).eq([RIGHT]), "{quarantined:?}");
+}
+
+#[test]
 fn the_events_of_overlapping_writes_do_not_overlap() {
     static IN_HANDLER: Mutex<()> = Mutex::new(());
 

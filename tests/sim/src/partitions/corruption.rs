@@ -26,12 +26,15 @@ use std::time::Duration;
 const STORM: Duration = Duration::from_secs(3);
 /// The other seeds have a small cluster. They get as many flaws and faults, and need a fraction of the time.
 pub(super) const SEEDS_PER_LARGE_CLUSTER: u64 = 16;
+/// The share of the flaws after which a compaction of the victim also finds damage.
+const COLD_DAMAGE_PERCENT: u64 = 30;
 
 /// The classes that a long campaign of these schedules must hit.
 pub const CORRUPTION_CLASSES: &[&str] = &[
     "key corrupted silently",
     "key reported as corrupt",
     "key became unreadable",
+    "cold key damaged",
     "snapshots became short",
     "command failed only on its leader",
     "replica disputed",
@@ -56,6 +59,9 @@ impl World {
         let end = self.now.after(STORM);
         while self.now < end {
             self.corrupt_victim();
+            if self.rng.chance(COLD_DAMAGE_PERCENT) {
+                self.damage_cold_key();
+            }
             let pause = self.rng.micros(100_000, 2_000_000);
             self.run(end.min(self.now.after(pause)))?;
         }
@@ -218,6 +224,22 @@ impl World {
         self.threaten_store(victim);
     }
 
+    /// Damages a key of the victim in a way that only `known_damage` reveals.
+    fn damage_cold_key(&mut self) {
+        let victim = self.partitions.shared.borrow().victim.expect("the schedule has a victim");
+        let hosted = self.stored_partitions(victim);
+        let owners = hosted.values().filter(|partition| partition.owns_keys);
+        let keys: Vec<u8> = owners.flat_map(|partition| keys_in(partition.descriptor.range())).collect();
+        if keys.is_empty() {
+            return;
+        }
+
+        let key = keys[self.rng.index(keys.len())];
+        self.disk_of(victim).with_flaws(|flaws| flaws.cold.insert(key));
+        self.coverage.record("cold key damaged");
+        self.log(|_| format!("node {}: cold key damaged: {key}", victim + 1));
+    }
+
     fn check_flaws_disappear(&mut self) -> Result<(), String> {
         let end = self.now.after(SETTLE_TIMEOUT);
         let mut last: Option<ClusterStatus> = None;
@@ -270,12 +292,19 @@ impl World {
 
         let choice = sound.iter().map(|(node, _)| *node).find(|node| !partition.unavailable.contains(node));
         if let Some(node) = choice.filter(|_| needs_decision) {
+            self.disk_of(index_of(node)).with_flaws(|flaws| flaws.forget_cold_damage(descriptor.range()));
+
             let trust = async move |task: Task| task.cluster.trust_replica(&descriptor, node).await;
             if self.run_task(leader, trust)? == Some(Ok(())) {
                 self.record_once(if is_unchecked { "partition unchecked" } else { "replica trusted" });
             }
         }
-        Ok(partition.quarantined.is_empty() && !is_unchecked)
+
+        let has_cold_damage = |node: NodeId| {
+            let mut keys = keys_in(partition.descriptor.range());
+            self.disk_of(index_of(node)).with_flaws(|flaws| keys.any(|key| flaws.cold.contains(&key)))
+        };
+        Ok(partition.quarantined.is_empty() && !is_unchecked && !voters().any(has_cold_damage))
     }
 
     fn disk_of(&self, node: usize) -> StoreDisk {

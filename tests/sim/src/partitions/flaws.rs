@@ -47,6 +47,8 @@ pub(super) struct Flaws {
     pub(super) unnoticed: BTreeSet<u8>,
     /// For each flaw that has come from another node, whether this node was already a voter then.
     pub(super) copied_as_voter: BTreeMap<u8, bool>,
+    /// The keys whose damage only the store's background work has found. No read, checksum or snapshot reveals it.
+    pub(super) cold: BTreeSet<u8>,
 }
 
 impl Flaws {
@@ -54,6 +56,10 @@ impl Flaws {
     pub(super) fn stop_spreading(&mut self) {
         self.omitted_key = None;
         self.rejects_commands = false;
+    }
+
+    pub(super) fn forget_cold_damage(&mut self, range: &KeyRange) {
+        self.cold.retain(|key| !range.contains(&[*key]));
     }
 }
 
@@ -145,7 +151,7 @@ impl PartitionStore for FlawedStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        Ok(Box::new(Batch { store: self, batch: self.0.begin()? }))
+        Ok(Box::new(Batch { store: self, batch: self.0.begin()?, cleared: Vec::new() }))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -201,7 +207,7 @@ impl PartitionStore for FlawedStore {
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
-        self.0.restore(range)
+        Ok(Box::new(Sink { disk: self.0.clone(), sink: self.0.restore(range)? }))
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
@@ -215,6 +221,11 @@ impl PartitionStore for FlawedStore {
         Ok(Size { middle: size.middle.map(|middle| hidden_key(middle[0])), ..size })
     }
 
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        let key = self.0.with_flaws(|flaws| keys_in(range).find(|key| flaws.cold.contains(key)))?;
+        Some(io::Error::other(format!("a compaction cannot read key {key}")))
+    }
+
     /// A split must not separate a key from its hidden pair.
     fn unit_length(&self, _: &[u8]) -> Option<usize> {
         Some(1)
@@ -224,6 +235,7 @@ impl PartitionStore for FlawedStore {
 struct Batch<'a> {
     store: &'a FlawedStore,
     batch: Box<dyn WriteBatch + 'a>,
+    cleared: Vec<KeyRange>,
 }
 
 impl WriteBatch for Batch<'_> {
@@ -232,11 +244,33 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.cleared.push(range.clone());
         self.batch.clear(range)
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        self.batch.commit(records)
+        let Batch { store, batch, cleared } = *self;
+        batch.commit(records)?;
+
+        store.0.with_flaws(|flaws| cleared.iter().for_each(|range| flaws.forget_cold_damage(range)));
+        Ok(())
+    }
+}
+
+struct Sink {
+    disk: StoreDisk,
+    sink: Box<dyn PartitionSink>,
+}
+
+impl PartitionSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.sink.write(chunk)
+    }
+
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        self.sink.finish(replaced, records)?;
+        self.disk.with_flaws(|flaws| flaws.forget_cold_damage(replaced));
+        Ok(())
     }
 
     fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {

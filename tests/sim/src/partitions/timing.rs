@@ -295,6 +295,10 @@ impl PartitionStore for TimedStore {
     fn unit_length(&self, key: &[u8]) -> Option<usize> {
         self.store.unit_length(key)
     }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.store.known_damage(range)
+    }
 }
 
 struct Batch<'a> {
