@@ -304,6 +304,10 @@ static raftyard_code partition_unit_length(void *state, raftyard_bytes key, size
     return CALL(state, OP_UNIT_LENGTH, .in = &key, .out = length);
 }
 
+static raftyard_code partition_known_damage(void *state, const raftyard_range *range, raftyard_output *output) {
+    return CALL(state, OP_KNOWN_DAMAGE, .in = range);
+}
+
 static void partition_on_event(void *state, const raftyard_partition_event *event) {
     NOTIFY(state, OP_EVENT, .in = event);
 }
@@ -330,6 +334,7 @@ static raftyard_partition_callbacks partition_table(uint64_t flags) {
         .on_event = partition_on_event,
         .scan_pairs = partition_scan_pairs,
         .unit_length = partition_unit_length,
+        .known_damage = partition_known_damage,
     };
 }
 

@@ -22,6 +22,7 @@ typedef enum {
     OP_FIXTURE_QUERY,
     OP_FREE,
     OP_HAS_DATA,
+    OP_KNOWN_DAMAGE,
     OP_LEADER_CHANGE,
     OP_MEASURE,
     OP_NEXT,

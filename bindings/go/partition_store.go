@@ -3,6 +3,11 @@ package raftyard
 // #include "bridge.h"
 import "C"
 
+import (
+	"errors"
+	"fmt"
+)
+
 // A PartitionStore is the ordered key-value database of a [Cluster]'s node. Embed [PartitionStoreDefaults], which has
 // Checksum, Space and OnEvent. One batch or snapshot is written at a time. All other calls may overlap with a write and
 // with each other.
@@ -48,6 +53,15 @@ type UnitNamer interface {
 	// UnitLength returns the length of the prefix that names the unit of key, or 0 if the key has no unit. All keys
 	// with that prefix must have the same result. The method must accept any bytes, and must not block.
 	UnitLength(key []byte) int
+}
+
+// A DamageReporter is a [PartitionStore] whose background work, such as a compaction, can find damage in data that no
+// request reads. The cluster then replaces the affected replicas.
+type DamageReporter interface {
+	// KnownDamage returns the corruption or the unreadable sector that was found in your data in a range, or nil. Report
+	// the damage until that data has been cleared or replaced, and never afterwards. The method is called several times
+	// per second, and must not block or read the disk.
+	KnownDamage(keys Range) error
 }
 
 // A WriteBatch is one atomic write, which may span several partitions. This interface never gets new methods.
@@ -138,10 +152,25 @@ func (s partitionStoreCallee) handle(c call) error {
 		if namer, ok := s.PartitionStore.(UnitNamer); ok {
 			*(*C.size_t)(args.out) = C.size_t(max(0, namer.UnitLength(c.bytes())))
 		}
+	case C.OP_KNOWN_DAMAGE:
+		return s.knownDamage(c.keys())
 	case C.OP_EVENT:
 		s.OnEvent(goPartitionEvent((*C.raftyard_partition_event)(args.in)))
 	}
 	return nil
+}
+
+func (s partitionStoreCallee) knownDamage(keys Range) error {
+	reporter, ok := s.PartitionStore.(DamageReporter)
+	if !ok {
+		return nil
+	}
+
+	err := reporter.KnownDamage(keys)
+	if err == nil || errors.Is(err, ErrStoreCorrupt) {
+		return err
+	}
+	return fmt.Errorf("%w: %v", ErrStoreCorrupt, err)
 }
 
 func (s partitionStoreCallee) scan(c call, direction Direction) error {

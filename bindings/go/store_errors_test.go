@@ -96,3 +96,32 @@ func TestACorruptSnapshotQuarantinesTheOnlyReplicaUntilItIsTrusted(t *testing.T)
 	equal(t, report.CheckedPartitions, 0)
 	equal(t, report.Checked, false)
 }
+
+// coldStore reports damage in the key "x", which no call reads.
+type coldStore struct {
+	*mapStore
+	isDamaged atomic.Bool
+}
+
+func (s *coldStore) KnownDamage(keys raftyard.Range) error {
+	if s.isDamaged.Load() && keys.Contains([]byte("x")) {
+		return errors.New("a compaction cannot read block 7")
+	}
+	return nil
+}
+
+func TestKnownDamageQuarantinesItsReplica(t *testing.T) {
+	t.Parallel()
+	config := configs(t, 1)[0]
+	config.Options["replicas"] = "1"
+	store := &coldStore{mapStore: newMapStore()}
+	cluster := startCluster(t, config, store)
+	must(cluster.Propose(ctx, []byte("x"), []byte("a")))
+
+	store.isDamaged.Store(true)
+	awaitCluster(t, cluster, func(s raftyard.ClusterStatus) bool { return s.Partitions[0].NoSoundCopy })
+
+	replica := must(cluster.Status(ctx)).Partitions[0].Quarantined[0]
+	equal(t, replica.Reason, raftyard.QuarantineCorrupt)
+	equal(t, strings.Contains(replica.Error, "block 7"), true)
+}

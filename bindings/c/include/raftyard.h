@@ -988,6 +988,11 @@ typedef struct raftyard_partition_callbacks {
     // key has no unit. No partition boundary is placed between the keys with that prefix. All of those keys must have
     // the same result. The callback must accept any bytes, and must not block. If it fails, the key has no unit.
     raftyard_code (*unit_length)(void *state, struct raftyard_bytes key, size_t *length, struct raftyard_output *output);
+    // Optional. Fails with `RAFTYARD_STORE_CORRUPT` if background work, such as a compaction, has found corruption or
+    // an unreadable sector in your data in `range`. The cluster then replaces that replica. Report the damage until
+    // that data has been cleared or replaced, and never afterwards. The callback runs several times per second, and
+    // must not block or read the disk. Any other failure is ignored.
+    raftyard_code (*known_damage)(void *state, const struct raftyard_range *range, struct raftyard_output *output);
 } raftyard_partition_callbacks;
 
 // A committed command.

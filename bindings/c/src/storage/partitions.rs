@@ -9,7 +9,8 @@ use crate::cluster_status::Partition;
 use crate::codes::Code;
 use crate::values::{Arena, Position, Range, Slice, first_of, id_or_zero};
 use raftyard_cluster::{
-    Descriptor, Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Size, Space, WriteBatch,
+    Descriptor, Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Size, Space,
+    StoreErrorKind, WriteBatch,
 };
 use raftyard_node::Bytes;
 use raftyard_node::entries::LogPosition;
@@ -158,6 +159,11 @@ pub struct PartitionCallbacks {
     /// the same result. The callback must accept any bytes, and must not block. If it fails, the key has no unit.
     unit_length:
         Option<unsafe extern "C" fn(state: *mut c_void, key: Slice, length: *mut usize, output: *mut Output) -> Code>,
+    /// Optional. Fails with `RAFTYARD_STORE_CORRUPT` if background work, such as a compaction, has found corruption or
+    /// an unreadable sector in your data in `range`. The cluster then replaces that replica. Report the damage until
+    /// that data has been cleared or replaced, and never afterwards. The callback runs several times per second, and
+    /// must not block or read the disk. Any other failure is ignored.
+    known_damage: Option<unsafe extern "C" fn(state: *mut c_void, range: *const Range, output: *mut Output) -> Code>,
 }
 
 table!(PartitionCallbacks: records, begin, apply, clear, commit, end, sync, read, snapshot, restore, measure, has_data;
@@ -223,6 +229,12 @@ impl PartitionStore for ForeignPartitions {
         let (mut capacity, mut free) = (0, 0);
         Ok(invoke!(self.0.table, space(self.0.state.0, &raw mut capacity, &raw mut free))?
             .map(|_| Space::new(capacity, free)))
+    }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        // A fault of the callback itself must not quarantine every replica of the node.
+        let failure = invoke!(self.0.table, known_damage(self.0.state.0, &Range::lend(range))).err();
+        failure.filter(|error| StoreErrorKind::of(error) == Some(StoreErrorKind::Corrupt))
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {

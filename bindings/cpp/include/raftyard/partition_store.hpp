@@ -75,6 +75,8 @@ public:
     virtual bool has_data(Range range) = 0;
     virtual std::unique_ptr<Source> checksum(Range) { return nullptr; }
     virtual std::optional<Space> space() { return std::nullopt; }
+    // Describes the corruption that background work has found in `range`, until that data is cleared or replaced.
+    virtual std::optional<std::string> known_damage(Range) const { return std::nullopt; }
     // Returns false if the store cannot scan.
     virtual bool scan_pairs(Range, Direction, const PairVisitor &) { return false; }
     virtual size_t unit_length(std::string_view) const { return 0; }
@@ -162,6 +164,12 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
     };
     table.unit_length = [](void *state, raftyard_bytes key, size_t *length, raftyard_output *output) {
         return guard(output, [&] { *length = as<State>(state)->unit_length(view(key)); });
+    };
+    table.known_damage = [](void *state, const raftyard_range *range, raftyard_output *output) {
+        return guard(output, [&] {
+            auto damage = as<State>(state)->known_damage(view(*range));
+            if (damage) throw StoreError(StoreErrorKind::corrupt, *damage);
+        });
     };
     table.on_event = [](void *state, const PartitionEvent *event) {
         notify("on_event", [&] { as<State>(state)->on_event(*event); });
