@@ -138,6 +138,10 @@ func (b *batch) Commit(records []raftyard.Record) (err error) {
 		return classify(err)
 	}
 
+	for _, deleted := range b.garbage.ranges {
+		b.store.db.tables.faults.noteCleared(deleted.keys)
+	}
+
 	b.store.reclaimer.add(b.garbage)
 	if len(b.garbage.ranges) > 0 {
 		b.store.maintainer.requestRepair()
@@ -181,8 +185,12 @@ func (b *batch) deleteRange(partition uint64, keys span) error {
 	return nil
 }
 
-// listTinyRange does not count an unreadable range as tiny, because a range deletion needs no read.
+// listTinyRange does not count a damaged range as tiny, because only a range deletion lets reads skip a block.
 func (b *batch) listTinyRange(keys span) (found [][]byte, isTiny bool) {
+	if b.store.db.tables.faults.damageIn(keys) != nil {
+		return nil, false
+	}
+
 	pairs := b.store.db.newCursor(b.indexed(), keys.options(), raftyard.Forward)
 	defer pairs.close()
 

@@ -106,6 +106,7 @@ func (d *database) ingest(paths []string, keys span) error {
 	if err := d.Ingest(paths); err != nil {
 		return classify(err)
 	}
+	d.tables.faults.noteCleared(keys)
 
 	for {
 		old := d.ingested.Load()
@@ -170,8 +171,7 @@ func (d *database) firstKey(keys span, direction raftyard.Direction) (key []byte
 	return key, pairs.close()
 }
 
-// readCorruptParts reads the parts of a span that have known corruption. Otherwise, corruption that only a compaction
-// has found would not reach the cluster.
+// readCorruptParts reads the parts of a span that have known corruption, so that a measurement of them fails.
 func (d *database) readCorruptParts(keys span) error {
 	for _, fault := range d.tables.faults.list() {
 		if !isCorrupt(fault.err) {

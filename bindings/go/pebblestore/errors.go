@@ -45,6 +45,14 @@ func classify(err error) error {
 	return err
 }
 
+// classifyRead classifies the error of reading a table. An unreadable sector loses data as a flipped bit does.
+func classifyRead(err error) error {
+	if errors.Is(err, syscall.EIO) {
+		return corruptf("%v", err)
+	}
+	return classify(err)
+}
+
 // isLocalFailure reports whether an error of the application can depend on this node, so that the other replicas may
 // not get it.
 func isLocalFailure(err error) bool {
@@ -75,6 +83,11 @@ func isCorrupt(err error) bool {
 
 func isDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
+
+// isShortage reports whether the process or the host has run out of descriptors or memory.
+func isShortage(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE) || errors.Is(err, syscall.ENOMEM)
 }
 
 func explainOpenError(dir string, err error) error {

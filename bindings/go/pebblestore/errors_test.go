@@ -1,11 +1,13 @@
 package pebblestore
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -120,9 +122,165 @@ func TestABlockIsRepairedEvenIfItsFirstReadFailedOtherwise(t *testing.T) {
 
 	clearRange(s, between(10, 20))
 	for _, fault := range faults.list() {
-		check(repair(s.db, fault))
+		check(review(s.db, fault))
 	}
 	expectError(t, compactAll(s), nil)
+}
+
+func TestDamageThatOnlyACompactionFindsIsReportedUntilItsRangeIsReplaced(t *testing.T) {
+	replacements := map[string]func(*Store){
+		"clear": func(s *Store) { clearRange(s, between(10, 20)) },
+		"install": func(s *Store) {
+			check(install(s, between(10, 20), encodePairs(10, 20), &raftyard.Install{Replaced: between(10, 20)}))
+		},
+		"ingest": func(s *Store) {
+			large := appendPair(nil, numbered(15), bytes.Repeat(noise, largePairs))
+			check(install(s, between(10, 20), large, &raftyard.Install{Replaced: between(10, 20)}))
+		},
+	}
+
+	for name, replace := range replacements {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := withCorruptPair(t, 15, noise, 100)
+			expectError(t, s.KnownDamage(everything), nil)
+			expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+
+			eventually(t, "the damage is known", func() bool { return s.KnownDamage(everything) != nil })
+			expectError(t, s.KnownDamage(between(10, 20)), raftyard.ErrStoreCorrupt)
+			expectError(t, s.KnownDamage(between(0, 14)), nil)
+			expectError(t, s.KnownDamage(between(17, 30)), nil)
+			fill(s, 0, 5, noise)
+
+			bad := s.db.tables.faults.list()[0].table
+			replace(s)
+			expectError(t, s.KnownDamage(everything), nil)
+
+			eventually(t, "the table is deleted", func() bool {
+				_, err := os.Stat(bad)
+				return compactAll(s) == nil && err != nil
+			})
+			expect(t, string(must(s.Read(raftyard.Request{Key: numbered(25)}))), string(noise))
+		})
+	}
+}
+
+func TestDamageInReplacedDataIsRemovedWithoutAReport(t *testing.T) {
+	s := withCorruptPair(t, 15, noise, 100)
+	s.maintainer.stop()
+	check(s.db.DeleteRange(dataSpan(between(10, 20)).start, dataSpan(between(10, 20)).end, pebble.NoSync))
+	fill(s, 10, 20, []byte("new"))
+	expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+
+	reviewAll(s)
+	expectError(t, s.KnownDamage(everything), nil)
+	expectError(t, compactAll(s), nil)
+}
+
+func TestAnUnreadableSectorIsCorruptionAndNeverLosesALivePair(t *testing.T) {
+	// With luck, Pebble can read the sector although the store's own check has just failed.
+	var isBad, isLucky atomic.Bool
+	disk := badSectorFS{vfs.NewMem(), 15*valueBytes + valueBytes/2, func(isForPebble bool) bool {
+		return isBad.Load() && !(isForPebble && isLucky.Load())
+	}}
+
+	s := newStore(t, disk, withoutCompactions)
+	s.maintainer.stop()
+	for _, version := range [][]byte{[]byte("overwritten"), noise} {
+		fill(s, 0, 30, version)
+		check(s.db.Flush())
+	}
+
+	isBad.Store(true)
+	expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+	_, err := s.Read(raftyard.Request{Key: numbered(15)})
+	expectError(t, err, raftyard.ErrStoreCorrupt)
+
+	isLucky.Store(true)
+	reviewAll(s)
+	expect(t, string(must(s.Read(raftyard.Request{Key: numbered(15)}))), string(noise))
+
+	isLucky.Store(false)
+	reviewAll(s)
+	expectError(t, s.KnownDamage(between(10, 20)), raftyard.ErrStoreCorrupt)
+	expectError(t, s.KnownDamage(between(20, 30)), nil)
+
+	clearRange(s, between(10, 20))
+	reviewAll(s)
+	expectError(t, compactAll(s), nil)
+}
+
+func reviewAll(s *Store) {
+	for _, fault := range s.db.tables.faults.list() {
+		check(review(s.db, fault))
+	}
+}
+
+// A badSectorFS fails the reads of one offset in all tables.
+type badSectorFS struct {
+	vfs.FS
+	offset int64
+	fails  func(isForPebble bool) bool
+}
+
+func (f badSectorFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error) {
+	file, err := f.FS.Open(path, options...)
+	if err != nil || !isTable(path) {
+		return file, err
+	}
+	// Only Pebble passes options.
+	return badSectorFile{file, f, len(options) > 0}, nil
+}
+
+type badSectorFile struct {
+	vfs.File
+	disk        badSectorFS
+	isForPebble bool
+}
+
+func (f badSectorFile) ReadAt(data []byte, offset int64) (int, error) {
+	if offset <= f.disk.offset && f.disk.offset < offset+int64(len(data)) && f.disk.fails(f.isForPebble) {
+		return 0, syscall.EIO
+	}
+	return f.File.ReadAt(data, offset)
+}
+
+func TestAShortageOfDescriptorsOnlyDelaysASync(t *testing.T) {
+	disk := &scarceFS{FS: vfs.NewMem()}
+	s := newStore(t, disk)
+	disk.isScarce.Store(true)
+
+	// Each flush starts a log, whose first fsync creates a marker. It also changes the manifest.
+	appendAll(s, nil, "a=1")
+	check(s.db.Flush())
+	appendAll(s, nil, "b=2")
+	check(s.Sync())
+	expect(t, contents(s), "a=1 b=2")
+}
+
+// A scarceFS fails every other attempt to create a file other than a table, or to open a directory.
+type scarceFS struct {
+	vfs.FS
+	isScarce atomic.Bool
+	attempts atomic.Int64
+}
+
+func (f *scarceFS) fails() bool {
+	return f.isScarce.Load() && f.attempts.Add(1)%2 == 1
+}
+
+func (f *scarceFS) Create(path string) (vfs.File, error) {
+	if !isTable(path) && f.fails() {
+		return nil, syscall.EMFILE
+	}
+	return f.FS.Create(path)
+}
+
+func (f *scarceFS) OpenDir(path string) (vfs.File, error) {
+	if f.fails() {
+		return nil, syscall.ENOMEM
+	}
+	return f.FS.OpenDir(path)
 }
 
 // withCorruptPair returns a store with two versions of 30 pairs. Each newer version has its own block.

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/sstable"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 // A block is a part of a table. Its length includes the trailer.
@@ -35,7 +36,7 @@ func (f *faults) report(b block, err error) error {
 	})
 	if index < 0 {
 		index = len(f.all)
-		f.all = append(f.all, &fault{block: b, err: err})
+		f.all = append(f.all, &fault{block: b, err: err, uncleared: []span{allKeys}})
 	}
 
 	f.all[index].epoch.Store(f.epoch.Add(1))
@@ -54,53 +55,148 @@ func (f *faults) forget(table string) {
 	f.all = slices.DeleteFunc(f.all, func(known *fault) bool { return known.table == table })
 }
 
+// damageIn returns the error of a confirmed fault whose block still has data of the span.
+func (f *faults) damageIn(keys span) error {
+	if f.epoch.Load() == 0 {
+		return nil
+	}
+
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+
+	for _, fault := range f.all {
+		if fault.isConfirmed && slices.ContainsFunc(fault.uncleared, keys.overlaps) {
+			return fault.err
+		}
+	}
+	return nil
+}
+
+// noteCleared must follow each range deletion, before its write returns.
+func (f *faults) noteCleared(keys span) {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+
+	for _, fault := range f.all {
+		fault.uncleared = subtract(fault.uncleared, keys)
+	}
+}
+
+// narrow limits a fault to the keys of its block, and returns those keys that have not been cleared.
+func (f *faults) narrow(fault *fault, keys span) []span {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+
+	fault.uncleared = subtract(fault.uncleared, span{allKeys.start, keys.start})
+	fault.uncleared = subtract(fault.uncleared, span{keys.end, allKeys.end})
+	return fault.uncleared
+}
+
+func (f *faults) setConfirmed(fault *fault, isConfirmed bool) {
+	f.mutex.Lock()
+	defer f.mutex.Unlock()
+	fault.isConfirmed = isConfirmed
+}
+
+// interceptor returns the fault that decides the result of reading a block, if the disk does not.
+func (f *faults) interceptor(b block) *fault {
+	if f.epoch.Load() == 0 {
+		return nil
+	}
+
+	for _, fault := range f.list() {
+		if fault.block == b && (fault.isFenced.Load() || fault.isEmptied.Load()) {
+			return fault
+		}
+	}
+	return nil
+}
+
 // A fault is a block whose read has failed.
 type fault struct {
 	block
 	err error
 	// epoch is the epoch of the latest failure.
 	epoch atomic.Uint64
+	// While isFenced is set, every read of the block fails. Once isEmptied is set, every read returns an empty block.
+	isFenced, isEmptied atomic.Bool
 
-	locateOnce sync.Once
-	affected   span
-	// isRepairable is set for a corrupt data block in a table with an intact index.
-	isRepairable bool
+	// The mutex of the faults guards these two fields. uncleared has the keys that no range deletion has covered since
+	// the first failure.
+	uncleared   []span
+	isConfirmed bool
+
+	locating sync.Mutex
+	location *location
 }
 
-// keys returns a span that has all keys for which the block can matter. The first call reads the table.
+// A location describes the part of its table that a fault affects.
+type location struct {
+	// keys has all keys for which the block can matter.
+	keys span
+	kind blockKind
+}
+
+type blockKind int
+
+const (
+	// The process has lacked the descriptor or the memory to read the table.
+	unknownBlock blockKind = iota
+	// A data block in a table with an intact index.
+	dataBlock
+	filterBlock
+	// No pair of the table can be read without this block.
+	essentialBlock
+)
+
 func (f *fault) keys(db *database) span {
-	f.locateOnce.Do(func() {
-		f.affected = allKeys
+	return f.locate(db).keys
+}
+
+// locate reads the table, unless an earlier call has found the kind of the block.
+func (f *fault) locate(db *database) location {
+	f.locating.Lock()
+	defer f.locating.Unlock()
+
+	if f.location == nil || f.location.kind == unknownBlock {
+		found := f.search(db)
 
 		// Without options, this call reads no file.
 		levels, _ := db.SSTables()
 		for _, table := range slices.Concat(levels...) {
 			if table.FileNum == db.tables.number(f.table) {
-				f.affected = tableSpan(table.TableInfo)
+				found.keys = found.keys.intersection(tableSpan(table.TableInfo))
 			}
 		}
-
-		if gap, found := f.findGap(db); found {
-			f.affected = f.affected.intersection(gap)
-			f.isRepairable = true
-		}
-	})
-	return f.affected
+		f.location = &found
+	}
+	return *f.location
 }
 
-// findGap reads the table from both ends, and returns the keys that neither direction reaches.
-func (f *fault) findGap(db *database) (gap span, found bool) {
-	table, err := openTable(db, f.table)
-	if err != nil {
-		return span{}, false
+func (f *fault) search(db *database) location {
+	table, err := openTableWithout(db, f.block)
+	if isShortage(err) {
+		return location{allKeys, unknownBlock}
+	} else if err != nil {
+		return location{allKeys, essentialBlock}
 	}
 	defer table.Close()
 
 	layout, err := table.Layout()
-	if err != nil || !slices.ContainsFunc(layout.Data, f.hasHandle) {
-		return span{}, false
+	switch {
+	case err != nil:
+	case layout.Filter.Length > 0 && int64(layout.Filter.Offset) == f.offset:
+		return location{allKeys, filterBlock}
+	case slices.ContainsFunc(layout.Data, f.hasHandle):
+		if gap, found := findGap(table); found {
+			return location{gap, dataBlock}
+		}
 	}
+	return location{allKeys, essentialBlock}
+}
 
+// findGap reads a table from both ends, and returns the keys that neither direction reaches.
+func findGap(table *sstable.Reader) (gap span, found bool) {
 	pairs, err := table.NewIter(nil, nil)
 	if err != nil {
 		return span{}, false
@@ -122,17 +218,30 @@ func (f *fault) hasHandle(handle sstable.BlockHandleWithProperties) bool {
 	return int64(handle.Offset) == f.offset && int(handle.Length)+blockTrailerBytes == f.length
 }
 
-// openTable bypasses the cache and the filesystem wrappers.
-func openTable(db *database, path string) (*sstable.Reader, error) {
-	file, err := db.disk.Open(path)
+// openTableWithout bypasses the cache and the filesystem wrappers. It never reads the block, because a bad sector may
+// be readable now and then.
+func openTableWithout(db *database, b block) (*sstable.Reader, error) {
+	file, err := db.disk.Open(b.table)
 	if err != nil {
 		return nil, err
 	}
 
-	readable, err := sstable.NewSimpleReadable(file)
+	readable, err := sstable.NewSimpleReadable(fileWithout{file, b})
 	if err != nil {
 		_ = file.Close()
 		return nil, err
 	}
 	return sstable.NewReader(readable, sstable.ReaderOptions{})
+}
+
+type fileWithout struct {
+	vfs.File
+	omitted block
+}
+
+func (f fileWithout) ReadAt(data []byte, offset int64) (int, error) {
+	if offset == f.omitted.offset && len(data) == f.omitted.length {
+		return 0, corruptf("the block has failed before")
+	}
+	return f.File.ReadAt(data, offset)
 }

@@ -11,7 +11,8 @@ import (
 const retryPause = 100 * time.Millisecond
 
 // A fullDiskFS makes writes wait while the disk is full, because Pebble ends the process if it cannot write its log or
-// its manifest. The writes of tables fail instead, so that Pebble deletes their partial output and tries again.
+// its manifest. The writes of tables fail instead, so that Pebble deletes their partial output and tries again. A
+// shortage of descriptors or memory delays the same calls, and the opening of a directory for its fsync.
 //
 // A failed fsync is never repeated, because the kernel may have discarded the data.
 type fullDiskFS struct {
@@ -41,13 +42,24 @@ func (f *fullDiskFS) Create(path string) (vfs.File, error) {
 	return file, nil
 }
 
+func (f *fullDiskFS) OpenDir(path string) (dir vfs.File, err error) {
+	err = f.retry(func() (err error) {
+		dir, err = f.FS.OpenDir(path)
+		return err
+	})
+	return dir, err
+}
+
 func (f *fullDiskFS) Rename(from, to string) error {
 	return f.retry(func() error { return f.FS.Rename(from, to) })
 }
 
 func (f *fullDiskFS) retry(operation func() error) error {
 	for {
-		if err := operation(); !f.report(err) {
+		err := operation()
+		if isShortage(err) {
+			f.warning.log("the store waits for a file descriptor or for memory; raise the limit of the process", err)
+		} else if !f.report(err) {
 			return err
 		}
 		time.Sleep(retryPause)

@@ -45,6 +45,10 @@ func (s span) covers(other span) bool {
 	return !less(other.start, s.start) && !less(s.end, other.end)
 }
 
+func (s span) overlaps(other span) bool {
+	return !s.intersection(other).isEmpty()
+}
+
 func (s span) intersection(other span) span {
 	if less(s.start, other.start) {
 		s.start = other.start
@@ -72,6 +76,22 @@ func (s span) hull(other span) span {
 
 func (s span) options() *pebble.IterOptions {
 	return &pebble.IterOptions{LowerBound: s.start, UpperBound: s.end}
+}
+
+// subtract returns the parts of the spans that are outside removed. It does not change its argument.
+func subtract(spans []span, removed span) (rest []span) {
+	if removed.isEmpty() {
+		return spans
+	}
+
+	for _, s := range spans {
+		for _, side := range []span{{s.start, removed.start}, {removed.end, s.end}} {
+			if part := s.intersection(side); !part.isEmpty() {
+				rest = append(rest, part)
+			}
+		}
+	}
+	return rest
 }
 
 func storedKey(prefix byte, key []byte) []byte {

@@ -36,7 +36,7 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 	m.tasks.Go(func() {
 		m.repeat(ctx, m.repairIsDue, func() (err error) {
 			for _, fault := range db.tables.faults.list() {
-				err = errors.Join(err, repair(db, fault))
+				err = errors.Join(err, review(db, fault))
 			}
 			return err
 		})

@@ -2,7 +2,7 @@ package pebblestore
 
 import (
 	"encoding/binary"
-	"errors"
+	"slices"
 
 	"raftyard"
 )
@@ -17,16 +17,44 @@ const (
 	emptyBlockBytesMin = binary.MaxVarintLen32 + snappyLongLiteralBytes + 2*restartBytes + blockTrailerBytes
 )
 
-// repair replaces a corrupt block with an empty block, once range deletions hide all its pairs. A compaction reads even
-// the pairs that it drops, so the block would otherwise stop the compactions permanently.
-func repair(db *database, f *fault) error {
-	keys := f.keys(db)
-	if !f.isRepairable || f.length < emptyBlockBytesMin || !isCorrupt(f.err) {
+// review repairs a corrupt block if no read needs it, and otherwise decides whether the store reports it.
+func review(db *database, f *fault) error {
+	if !isCorrupt(f.err) {
 		return nil
 	}
 
-	// A scan that succeeds has not needed the block, so the block's content cannot matter to any later read.
-	if !isStillCorrupt(db, f.block) || db.scan(db, keys, raftyard.Forward, visitAll) != nil {
+	err := repair(db, f)
+	db.tables.faults.setConfirmed(f, needsReplacement(db, f))
+	return err
+}
+
+// needsReplacement reports whether the block still stops compactions, and has data that nothing has deleted.
+func needsReplacement(db *database, f *fault) bool {
+	found := f.locate(db)
+	if f.isEmptied.Load() || found.kind == unknownBlock {
+		return false
+	}
+
+	// A compaction reads no filter, so it replaces a corrupt filter without help.
+	uncleared := db.tables.faults.narrow(f, found.keys)
+	if found.kind == filterBlock || !isStillCorrupt(db, f.block) {
+		return false
+	}
+
+	// The keys may have been cleared before the first failure.
+	isUnreadable := func(keys span) bool { return isCorrupt(db.scan(db, keys, raftyard.Forward, visitAll)) }
+	return found.kind == essentialBlock || slices.ContainsFunc(uncleared, isUnreadable)
+}
+
+// repair substitutes an empty block for a corrupt block, once range deletions hide all its pairs. A compaction reads
+// even the pairs that it drops, so the block would otherwise stop the compactions permanently. The file stays as it is,
+// because a write next to a bad sector would have to read that sector.
+func repair(db *database, f *fault) error {
+	found := f.locate(db)
+	if found.kind != dataBlock || f.length < emptyBlockBytesMin || f.isEmptied.Load() {
+		return nil
+	}
+	if !isStillCorrupt(db, f.block) || !isHidden(db, f, found.keys) {
 		return nil
 	}
 
@@ -38,26 +66,41 @@ func repair(db *database, f *fault) error {
 	_ = db.tables.faults.report(f.block, f.err)
 	db.queries.Unlock()
 
-	file, err := db.disk.OpenReadWrite(f.table)
-	if err != nil {
-		return err
-	}
-
-	_, err = file.WriteAt(emptyBlock(f.length), f.offset)
-	return errors.Join(err, file.Sync(), file.Close())
+	f.isEmptied.Store(true)
+	return nil
 }
 
-// isStillCorrupt is false after a repair, and if only an earlier read has returned wrong bytes.
+// isHidden reports whether a scan of its keys succeeds without the block. Its content then matters to no later read.
+func isHidden(db *database, f *fault, keys span) bool {
+	if db.scan(db, keys, raftyard.Forward, visitAll) != nil {
+		return false
+	}
+
+	// That scan may have found the block in the cache, or may have had luck with a bad sector. Pebble can evict a
+	// single block only together with all others.
+	f.isFenced.Store(true)
+	defer f.isFenced.Store(false)
+
+	cache := db.settings.Cache
+	release := cache.Reserve(int(cache.MaxSize()))
+	defer release()
+
+	return db.scan(db, keys, raftyard.Forward, visitAll) == nil
+}
+
+// isStillCorrupt is false if only an earlier read has failed.
 func isStillCorrupt(db *database, b block) bool {
 	file, err := db.disk.Open(b.table)
 	if err != nil {
-		return false
+		return isCorrupt(classifyRead(err))
 	}
 	defer file.Close()
 
 	data := make([]byte, b.length)
-	_, err = file.ReadAt(data, b.offset)
-	return err == nil && !isIntact(data)
+	if _, err := file.ReadAt(data, b.offset); err != nil {
+		return isCorrupt(classifyRead(err))
+	}
+	return !isIntact(data)
 }
 
 // emptyBlock returns a data block that has only restart offsets. Their size is a multiple of four, so the block is

@@ -53,6 +53,7 @@ type Store struct {
 
 var (
 	_ raftyard.PartitionStore = (*Store)(nil)
+	_ raftyard.DamageReporter = (*Store)(nil)
 	_ raftyard.PairScanner    = (*Store)(nil)
 	_ raftyard.UnitNamer      = (*Store)(nil)
 )
@@ -172,6 +173,11 @@ func (s *Store) Measure(keys raftyard.Range) (size uint64, middle []byte, err er
 		return 0, nil, err
 	}
 	return measure(s.db, dataSpan(keys), s.reclaimer.pendingRanges())
+}
+
+// KnownDamage returns the error of a corrupt or unreadable block that has data of a range, and stops compactions.
+func (s *Store) KnownDamage(keys raftyard.Range) error {
+	return s.db.tables.faults.damageIn(dataSpan(keys))
 }
 
 // HasData reports whether a range contains any of your keys.

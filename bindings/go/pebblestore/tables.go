@@ -2,10 +2,8 @@ package pebblestore
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
-	"io/fs"
 	"math/bits"
 	"slices"
 	"strconv"
@@ -55,9 +53,9 @@ func (f *tableFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error)
 
 	f.pause()
 	file, err := f.FS.Open(path, options...)
-	if errors.Is(err, fs.ErrNotExist) {
-		// Pebble would end the process for the original error.
-		return nil, f.faults.report(block{table: path}, corruptf("the table %s is missing", path))
+	if failure := classifyRead(err); isCorrupt(failure) {
+		// Pebble would end the process for the original error of a missing table.
+		err = f.faults.report(block{table: path}, failure)
 	}
 
 	isForCompaction := slices.Contains(options, vfs.SequentialReadsOption)
@@ -111,6 +109,14 @@ type tableFile struct {
 
 // ReadAt relies on Pebble reading either exactly one block or the table's footer.
 func (f *tableFile) ReadAt(data []byte, offset int64) (int, error) {
+	b := block{f.path, offset, len(data)}
+	if known := f.faults.interceptor(b); known != nil {
+		if known.isEmptied.Load() {
+			return copy(data, emptyBlock(len(data))), nil
+		}
+		return 0, f.faults.report(b, known.err)
+	}
+
 	count, err := f.File.ReadAt(data, offset)
 	if err == nil && !isIntact(data) && !f.endsAt(offset+int64(count)) {
 		err = corruptf("the block has a wrong checksum")
@@ -119,8 +125,8 @@ func (f *tableFile) ReadAt(data []byte, offset int64) (int, error) {
 		return count, nil
 	}
 
-	err = fmt.Errorf("cannot read %s at offset %d: %w", f.path, offset, classify(err))
-	return count, f.faults.report(block{f.path, offset, len(data)}, err)
+	err = fmt.Errorf("cannot read %s at offset %d: %w", f.path, offset, classifyRead(err))
+	return count, f.faults.report(b, err)
 }
 
 func (f *tableFile) endsAt(offset int64) bool {
