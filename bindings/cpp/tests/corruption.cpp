@@ -5,6 +5,56 @@
 
 namespace {
 
+// Fails as RocksDB's own filesystem does, with a plain I/O error and the cause in `errno`.
+struct FaultyDisk : rocksdb::FileSystemWrapper {
+    using TablePointer = std::unique_ptr<rocksdb::FSRandomAccessFile>;
+    static constexpr uint64_t BAD_OFFSET = 52'000;
+
+    struct File : rocksdb::FSRandomAccessFileOwnerWrapper {
+        File(TablePointer file, FaultyDisk &owner, const std::string &path)
+            : FSRandomAccessFileOwnerWrapper(std::move(file)), disk(owner), number(rocks::detail::file_number(path)) {}
+
+        IOStatus Read(uint64_t offset, size_t size, const IOOptions &options, rocksdb::Slice *result, char *scratch,
+                      IODebugContext *debug) const override {
+            bool is_bad = number == disk.bad_table && offset <= BAD_OFFSET && BAD_OFFSET < offset + size;
+            return is_bad ? failure(EIO) : target()->Read(offset, size, options, result, scratch, debug);
+        }
+
+        FaultyDisk &disk;
+        uint64_t number;
+    };
+
+    FaultyDisk() : FileSystemWrapper(FileSystem::Default()) {}
+    const char *Name() const override { return "FaultyDisk"; }
+
+    IOStatus NewRandomAccessFile(const std::string &path, const rocksdb::FileOptions &options, TablePointer *file,
+                                 IODebugContext *debug) override {
+        auto status = lacks_descriptor() ? failure(ENFILE) : target()->NewRandomAccessFile(path, options, file, debug);
+        if (status.ok()) *file = std::make_unique<File>(std::move(*file), *this, path);
+        return status;
+    }
+    IOStatus NewWritableFile(const std::string &path, const rocksdb::FileOptions &options, FilePointer *file,
+                             IODebugContext *debug) override {
+        return lacks_descriptor() ? failure(EMFILE) : target()->NewWritableFile(path, options, file, debug);
+    }
+    IOStatus NewDirectory(const std::string &path, const IOOptions &options,
+                          std::unique_ptr<rocksdb::FSDirectory> *directory, IODebugContext *debug) override {
+        return lacks_descriptor() ? failure(ENOMEM) : target()->NewDirectory(path, options, directory, debug);
+    }
+
+    static IOStatus failure(int cause) {
+        errno = cause;
+        return IOStatus::IOError("injected");
+    }
+
+    bool lacks_descriptor() { return is_scarce && ++attempts % 2 == 1; }
+
+    std::atomic<uint64_t> bad_table{UINT64_MAX};
+    // Every other attempt to open a file fails.
+    std::atomic<bool> is_scarce{false};
+    std::atomic<int> attempts{0};
+};
+
 struct Corruption : Fixture {
     Corruption() { tuning.disable_auto_compactions = true; }
 
@@ -58,6 +108,18 @@ struct Corruption : Fixture {
         install(range);
     }
 
+    void find_damage() {
+        EXPECT_TRUE(compact_into(store->db(), 1 << 20).IsCorruption());
+        eventually([&] { return store->known_damage({}).has_value(); });
+    }
+
+    void wait_for_purge(const std::string &bad) {
+        eventually([&] {
+            EXPECT_FALSE(store->known_damage({}));
+            return !std::ranges::contains(table_paths(store->db()), bad);
+        });
+    }
+
     void expect_repaired() {
         EXPECT_EQ(store->db().VerifyChecksum().ToString(), "OK");
         EXPECT_TRUE(store->content() == model);
@@ -86,6 +148,8 @@ struct Corruption : Fixture {
     }
 
     const std::string home = local.directory(1);
+    std::shared_ptr<FaultyDisk> disk = std::make_shared<FaultyDisk>();
+    std::unique_ptr<rocksdb::Env> faulty_env = rocksdb::NewCompositeEnv(disk);
     rocksdb::Options tuning = small_memtables();
     std::optional<ScriptStore> store;
     ScriptStore sender{local.directory(2)};
@@ -373,16 +437,110 @@ TEST_F(Corruption, AQueryNeverSeesAPartOfAPurge) {
     EXPECT_TRUE(is_consistent);
 }
 
-TEST_F(Corruption, ATableThatCannotBePurgedEventuallyFailsAllWrites) {
+TEST_F(Corruption, ATableThatCannotBePurgedYetFailsNoWrite) {
     create();
     flip_bit(table(0), 100);
     EXPECT_OUTCOME(replace({"", "120"}), "corrupt");
     store->query({"120", {}}, [](auto &view) { EXPECT_EQ(pairs_from("120", view).size(), 40U); });
 
-    for (size_t count = 0; count < rocks::detail::FAILED_COMPACTIONS_MAX; ++count) {
-        ASSERT_TRUE(compact_into(store->db(), 1 << 20).IsCorruption());
+    for (int count = 0; count < 310; ++count) ASSERT_TRUE(compact_into(store->db(), 1 << 20).IsCorruption());
+    EXPECT_OUTCOME(store->put({{"a", "1"}}), "ok");
+}
+
+TEST_F(Corruption, DamageThatOnlyACompactionFindsIsReportedUntilItsRangeIsCleared) {
+    create();
+    flip_bit(table(0), 52'000);
+    EXPECT_FALSE(store->known_damage({}));
+    find_damage();
+
+    EXPECT_TRUE(store->known_damage({"110", "111"}));
+    EXPECT_FALSE(store->known_damage({"", "109"}));
+    EXPECT_FALSE(store->known_damage({"113", {}}));
+
+    // The block is the first block of its partition, so the rewrite must start to skip in the previous partition.
+    store->clear({"110", "120"});
+    EXPECT_FALSE(store->known_damage({"110", "120"}));
+    EXPECT_TRUE(store->known_damage({"105", "110"}));
+
+    store->clear({"105", "110"});
+    EXPECT_FALSE(store->known_damage({}));
+    install({"105", "120"});
+    expect_repaired();
+}
+
+TEST_F(Corruption, ATableWhoseFirstBlockIsCorruptIsReportedAndDroppedAsAWhole) {
+    create_small_tables(100'000);
+    flip_bit(table(1), 100);
+    find_damage();
+
+    std::vector<std::string> reported;
+    for (const auto &[key, value] : model) {
+        if (store->known_damage({key, key + '\0'})) reported.push_back(key);
     }
-    EXPECT_OUTCOME(store->put({{"a", "1"}}), "corrupt");
+    ASSERT_GT(reported.size(), 10U);
+    ASSERT_LT(reported.size(), 30U);
+
+    store->clear({"", reported[5]});
+    store->clear({reported[5], reported.back() + '\0'});
+    install({"", reported.back() + '\0'});
+    expect_repaired();
+}
+
+TEST_F(Corruption, ASnapshotThatReplacesDamagedDataEndsTheReportAndTheTable) {
+    for (const char *end : {"115", "150"}) {
+        create_small_tables(1 << 20);
+        std::string bad = table(0);
+        flip_bit(bad, 52'000);
+        find_damage();
+
+        // The first snapshot becomes a batch, and the second is ingested.
+        install({"105", end});
+        EXPECT_FALSE(store->known_damage({}));
+
+        wait_for_purge(bad);
+        expect_repaired();
+    }
+}
+
+TEST_F(Corruption, DamageInReplacedDataIsPurgedWithoutAReport) {
+    create_small_tables(1 << 20);
+    std::string bad = table(0);
+    install({"105", "150"});
+    flip_bit(bad, 52'000);
+
+    EXPECT_TRUE(compact_into(store->db(), 1 << 20).IsCorruption());
+    wait_for_purge(bad);
+    expect_repaired();
+}
+
+TEST_F(Corruption, AnUnreadableSectorCountsAsCorruption) {
+    tuning.env = faulty_env.get();
+    create();
+    disk->bad_table = std::stoull(fs::path(table(0)).stem());
+    find_damage();
+
+    EXPECT_OUTCOME(store->query({}, [](auto &view) { view.get("110"); }), "corrupt");
+    EXPECT_FALSE(store->known_damage({"120", {}}));
+    EXPECT_OUTCOME(store->put({*model.find("130")}), "ok");
+
+    replace({"105", "120"});
+    expect_repaired();
+}
+
+TEST_F(Corruption, AShortageOfDescriptorsOnlyDelaysSyncsFlushesAndCompactions) {
+    tuning.env = faulty_env.get();
+    create();
+    disk->is_scarce = true;
+
+    // The first fsync of a log creates its marker.
+    store->put(model);
+    store->sync();
+    EXPECT_EQ(compact_into(store->db(), 1 << 20).ToString(), "OK");
+    store->put(model);
+    store->sync();
+
+    disk->is_scarce = false;
+    expect_repaired();
 }
 
 TEST_F(Corruption, WritesFailInsteadOfWaitingForACompactionThatCannotSucceed) {
@@ -399,7 +557,7 @@ TEST_F(Corruption, WritesFailInsteadOfWaitingForACompactionThatCannotSucceed) {
 
     uint64_t failures = 0;
     ASSERT_TRUE(store->db().GetIntProperty("rocksdb.background-errors", &failures));
-    EXPECT_LT(failures, rocks::detail::FAILED_COMPACTIONS_MAX);
+    EXPECT_LT(failures, 300U);
 }
 
 } // namespace

@@ -82,6 +82,10 @@ public:
     Size measure(Range range) override { return detail::measure(database_, range); }
     bool has_data(Range range) override { return detail::Cursor(database_, range, detail::uncached()).advance(); }
 
+    std::optional<std::string> known_damage(Range range) const override {
+        return database_.known_damage(detail::Bounds(range));
+    }
+
     std::optional<Space> space() override {
         // An `Env` need not keep its files on this host, and cannot report a capacity.
         if (!std::filesystem::exists(directory_)) return std::nullopt;

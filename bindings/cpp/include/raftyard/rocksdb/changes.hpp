@@ -93,8 +93,13 @@ public:
         for (auto [key, value] : pairs_) add(database_.data(), key, value);
         for (auto [key, value] : records) add(database_.records(), key, value);
 
+        uint64_t last_table = deleted_.empty() ? 0 : database_.dead_ranges().last_table();
         database_.write(batch, cleared);
-        for (const auto &[end, bounds] : deleted_) database_.reclaimer().note_deleted_range(bounds);
+
+        for (const auto &[end, bounds] : deleted_) {
+            database_.dead_ranges().add(bounds, last_table);
+            database_.reclaimer().note_deleted_range(bounds);
+        }
     }
 
 private:

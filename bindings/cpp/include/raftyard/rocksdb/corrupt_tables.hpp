@@ -18,9 +18,6 @@ namespace raftyard::rocks::detail {
 
 using Table = rocksdb::LiveFileMetaData;
 
-// RocksDB repeats a failed compaction after one second.
-inline constexpr size_t FAILED_COMPACTIONS_MAX = 300;
-
 inline std::vector<Table> data_tables(rocksdb::DB &db) {
     std::vector<Table> tables;
     db.GetLiveFilesMetaData(&tables);
@@ -32,6 +29,22 @@ inline std::vector<Table> data_tables(rocksdb::DB &db) {
 
 inline bool overlaps(const Table &table, const Bounds &bounds) {
     return table.smallestkey < bounds.end && table.largestkey >= bounds.start;
+}
+
+// The largest key of an ingested table is the exclusive end of its range deletion.
+inline bool is_ingested(rocksdb::DB &db, const Table &table) {
+    rocksdb::Range range(table.smallestkey, table.largestkey);
+    rocksdb::TablePropertiesCollection all;
+    db.GetPropertiesOfTablesInRange(db.DefaultColumnFamily(), &range, 1, &all).PermitUncheckedError();
+
+    auto found = all.find(table.db_path + table.name);
+    if (found == all.end()) return false;
+    return found->second->user_collected_properties.count("rocksdb.external_sst_file.version") > 0;
+}
+
+inline Bounds bounds_of(rocksdb::DB &db, const Table &table) {
+    bool includes_largest = table.largestkey != DATA_END && !is_ingested(db, table);
+    return {table.smallestkey, includes_largest ? table.largestkey + '\0' : table.largestkey};
 }
 
 class CorruptTables : public rocksdb::EventListener {
@@ -71,16 +84,15 @@ public:
             names_.erase(name);
             markers_.remove(name).PermitUncheckedError();
         }
-        if (names_.empty()) failed_compactions_ = 0;
         return found;
     }
 
     // RocksDB rejects all writes once a compaction has found corruption, including the writes that quarantine and
-    // remove the replica. A failed compaction changes nothing, so the rejection can wait for a while. It cannot wait
-    // during a write stall, which might never end.
+    // remove the replica. A failed compaction changes nothing, and RocksDB repeats it after a second. The
+    // rejection is needed only during a write stall, which might never end.
     void OnBackgroundError(rocksdb::BackgroundErrorReason reason, rocksdb::Status *error) override {
         if (reason != rocksdb::BackgroundErrorReason::kCompaction || !error->IsCorruption() || !note(*error)) return;
-        if (++failed_compactions_ <= FAILED_COMPACTIONS_MAX && stalled_families_ <= 0) *error = {};
+        if (stalled_families_ <= 0) *error = {};
     }
 
     void OnStallConditionsChanged(const rocksdb::WriteStallInfo &stall) override {
@@ -90,7 +102,6 @@ public:
 
 private:
     const Markers markers_;
-    std::atomic<size_t> failed_compactions_{0};
     std::atomic<int> stalled_families_{0};
 
     std::mutex mutex_;

@@ -4,10 +4,9 @@
 #include "../partition_store.hpp"
 #include "full_disk.hpp"
 #include "info_log.hpp"
+#include "known_damage.hpp"
 #include "open_check.hpp"
 #include "properties.hpp"
-#include "purge.hpp"
-#include "quota.hpp"
 #include "read_watch.hpp"
 #include "reclaim.hpp"
 
@@ -80,7 +79,7 @@ public:
     Database(const std::string &directory, rocksdb::Options options) {
         reject_unsafe(options);
 
-        auto lowest = std::make_shared<QuotaAsNoSpace>(options.env->GetFileSystem());
+        auto lowest = std::make_shared<ErrnoCodes>(options.env->GetFileSystem());
         auto files = std::make_shared<InfoLogFiles>(lowest);
         disk_ = std::make_shared<WaitForSpace>(files, directory);
         synced_ = std::make_shared<SyncedFiles>(disk_, directory + "/db", directory + "/synced");
@@ -94,6 +93,7 @@ public:
 
         options.env = env_.get();
         options.listeners.push_back(corrupt_);
+        options.listeners.push_back(dead_);
         options.listeners.push_back(std::make_shared<BackgroundJobs>());
         options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
@@ -110,6 +110,9 @@ public:
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));
         reclaimer_ = std::make_unique<Reclaimer>(*db_, records(), *pacer_);
+
+        for (const Table &table : data_tables(*db_)) dead_->note_table(table.name);
+        damage_ = std::make_unique<KnownDamage>(*db_, *corrupt_, *dead_, purger_, *pacer_);
         disk_->set_enabled(true);
     }
 
@@ -148,6 +151,8 @@ public:
     }
 
     std::vector<Table> corrupt_tables(const Bounds &bounds) const { return corrupt_->within(*db_, bounds); }
+    std::optional<std::string> known_damage(const Bounds &bounds) const { return damage_->within(bounds); }
+    DeadRanges &dead_ranges() const { return *dead_; }
     uint64_t purges() const { return purger_.count(); }
     std::unique_lock<std::mutex> exclude_purges() const { return purger_.exclude(); }
 
@@ -252,12 +257,14 @@ private:
     std::shared_ptr<WaitForSpace> disk_;
     std::shared_ptr<SyncedFiles> synced_;
     std::shared_ptr<CorruptTables> corrupt_;
-    mutable Purger purger_;
+    const std::shared_ptr<DeadRanges> dead_ = std::make_shared<DeadRanges>();
+    mutable Purger purger_{*dead_};
     std::unique_ptr<rocksdb::Env> env_;
     std::optional<Pacer> pacer_;
     std::unique_ptr<rocksdb::DB> db_;
     std::unique_ptr<rocksdb::ColumnFamilyHandle> data_, records_;
     std::unique_ptr<Reclaimer> reclaimer_;
+    std::unique_ptr<KnownDamage> damage_;
 };
 
 } // namespace raftyard::rocks::detail

@@ -1,10 +1,11 @@
-// Keeps a full disk from becoming a permanent failure.
+// Keeps a full disk, or a shortage of descriptors or memory, from becoming a permanent failure.
 //
 // After a failed write to its log or its manifest, RocksDB never uses that file again. The next fsync then fails, which
 // the cluster treats as permanent, and a build with assertions aborts. RocksDB must therefore not see such a failure.
 // The store rejects new batches before they reach RocksDB, and the writes that RocksDB has started wait for space.
 #pragma once
 
+#include "errno_codes.hpp"
 #include "synced_files.hpp"
 
 #include <rocksdb/listener.h>
@@ -24,7 +25,8 @@ public:
 
     // RocksDB then deletes the compaction's output, and tries again after a second.
     void OnBackgroundError(rocksdb::BackgroundErrorReason reason, rocksdb::Status *error) override {
-        if (reason == rocksdb::BackgroundErrorReason::kCompaction && error->IsNoSpace()) *error = {};
+        bool is_temporary = error->IsNoSpace() || is_shortage(*error);
+        if (reason == rocksdb::BackgroundErrorReason::kCompaction && is_temporary) *error = {};
     }
 
     static inline thread_local bool is_flushing = false;
@@ -62,11 +64,24 @@ public:
                                       std::unique_ptr<rocksdb::FSWritableFile> *file,
                                       rocksdb::IODebugContext *debug) override {
         auto create = [&] { return target()->NewWritableFile(path, options, file, debug); };
-        if (!is_essential(path)) return create();
+        if (!is_essential(path)) return outlast_shortage(create);
 
         auto status = repeat(create);
         if (status.ok()) *file = std::make_unique<File>(std::move(*file), *this, path);
         return status;
+    }
+
+    // A flush and each change of the manifest open their new tables, and fail permanently if they cannot.
+    rocksdb::IOStatus NewRandomAccessFile(const std::string &path, const rocksdb::FileOptions &options,
+                                          std::unique_ptr<rocksdb::FSRandomAccessFile> *file,
+                                          rocksdb::IODebugContext *debug) override {
+        return outlast_shortage([&] { return target()->NewRandomAccessFile(path, options, file, debug); });
+    }
+
+    rocksdb::IOStatus NewDirectory(const std::string &path, const rocksdb::IOOptions &options,
+                                   std::unique_ptr<rocksdb::FSDirectory> *directory,
+                                   rocksdb::IODebugContext *debug) override {
+        return outlast_shortage([&] { return target()->NewDirectory(path, options, directory, debug); });
     }
 
     rocksdb::IOStatus RenameFile(const std::string &from, const std::string &to, const rocksdb::IOOptions &options,
@@ -109,7 +124,7 @@ private:
 
     private:
         rocksdb::IOStatus complete(rocksdb::Slice data, rocksdb::IOStatus status) {
-            if (status.IsNoSpace()) status = owner_.repeat([&] { return append_rest(data); });
+            if (status.IsNoSpace() || is_shortage(status)) status = owner_.repeat([&] { return append_rest(data); });
             if (status.ok()) length_ += data.size();
             return status;
         }
@@ -144,7 +159,7 @@ private:
     }
 
     rocksdb::IOStatus repeat(const std::function<rocksdb::IOStatus()> &attempt) {
-        auto status = attempt();
+        auto status = outlast_shortage(attempt);
         if (!status.IsNoSpace()) return status;
 
         ++waiting_;
@@ -152,11 +167,21 @@ private:
         for (bool is_last = false; !is_last && status.IsNoSpace();) {
             is_last = !is_enabled_;
             std::this_thread::sleep_for(RETRY_INTERVAL);
-            status = attempt();
+            status = outlast_shortage(attempt);
         }
 
         if (status.IsNoSpace()) has_failed_ = true;
         --waiting_;
+        return status;
+    }
+
+    // Unlike a full disk, a shortage is no reason to reject new batches, which need no descriptor.
+    rocksdb::IOStatus outlast_shortage(const std::function<rocksdb::IOStatus()> &attempt) const {
+        auto status = attempt();
+        while (is_shortage(status) && is_enabled_) {
+            std::this_thread::sleep_for(RETRY_INTERVAL);
+            status = attempt();
+        }
         return status;
     }
 

@@ -107,7 +107,10 @@ private:
 
         // An ingestion is durable at once, and a power failure must not keep it while losing an earlier batch.
         database_.sync();
+
+        uint64_t last_table = database_.dead_ranges().last_table();
         ingest(ingestions);
+        database_.dead_ranges().add(replaced, last_table);
 
         rocksdb::Slice start(replaced.start);
         rocksdb::Slice end(replaced.end);

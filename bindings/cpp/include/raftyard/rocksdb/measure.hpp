@@ -71,7 +71,7 @@ inline std::string estimate_middle(const Estimate &estimate, Cursor &cursor, std
     return best;
 }
 
-// Throws if the range needs a corrupt block. This is how the cluster learns of corruption that a compaction has found.
+// Throws if the range needs a corrupt block.
 inline void read_corrupt_tables(const Database &database, Range range) {
     for (const Table &table : database.corrupt_tables(Bounds(range))) {
         Cursor cursor(database, range, uncached());

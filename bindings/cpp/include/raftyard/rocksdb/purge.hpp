@@ -3,25 +3,22 @@
 #pragma once
 
 #include "corrupt_tables.hpp"
+#include "dead_ranges.hpp"
 
 #include <rocksdb/compaction_filter.h>
 #include <rocksdb/convenience.h>
-
-#include <map>
 
 namespace raftyard::rocks::detail {
 
 // The maximum input of one rewrite, for which the node's compactions and ingestions wait.
 inline constexpr uint64_t REWRITTEN_BYTES_MAX = 512 << 20;
 
-// Returns the first key from `key` on that is in none of the ranges.
-inline std::string skip_ranges(const std::vector<Bounds> &ranges, std::string key) {
-    auto has_key = [&](const Bounds &range) { return range.start <= key && key < range.end; };
-    for (;;) {
-        auto range = std::find_if(ranges.begin(), ranges.end(), has_key);
-        if (range == ranges.end()) return key;
-        key = range->end;
-    }
+// Whether RocksDB can drop a table without reading it. In level 0, it drops only the database's oldest table.
+inline bool may_be_dropped(rocksdb::DB &db, const Table &table) {
+    if (table.level > 0) return true;
+
+    auto tables = data_tables(db);
+    return ROCKSDB_MAJOR < 9 && !tables.empty() && tables.back().name == table.name;
 }
 
 // Makes the compactions of one thread seek over some ranges. All other compactions have no filter.
@@ -54,6 +51,8 @@ private:
 
 class Purger {
 public:
+    explicit Purger(const DeadRanges &dead) : dead_(dead) {}
+
     // Writes a batch that deletes the ranges `cleared`, and then purges them. A table that cannot be purged stays as it
     // is, and fails the reads and the compactions that reach its corrupt block.
     void write(rocksdb::DB &db, rocksdb::WriteBatch &batch, const std::vector<Bounds> &cleared) {
@@ -62,13 +61,31 @@ public:
         NoCompactions no_compactions(db);
         check(db.Write({}, &batch));
 
-        // A power failure must not keep the purge while losing the batch.
-        if (!db.SyncWAL().ok()) return;
+        auto deletions = begin_purge(db);
+        if (!deletions) return;
 
-        ++count_;
+        // These ranges have no new pairs, so they are dead in every table.
+        for (const Bounds &bounds : cleared) deletions->push_back({bounds, UINT64_MAX});
+
         for (const Bounds &bounds : cleared) {
             drop_tables(db, bounds);
-            rewrite_tables(db, bounds);
+
+            // A read stops at the first of several corrupt tables, so all tables are purged. The oldest are last.
+            const auto tables = data_tables(db);
+            for (auto table = tables.rbegin(); table != tables.rend(); ++table) {
+                if (overlaps(*table, bounds)) purge_table(db, *table, *deletions);
+            }
+        }
+    }
+
+    // Purges the ranges that were deleted after a table was written.
+    void purge(rocksdb::DB &db, uint64_t number) {
+        std::lock_guard lock(mutex_);
+        NoCompactions no_compactions(db);
+
+        for (const Table &table : data_tables(db)) {
+            if (file_number(table.name) != number) continue;
+            if (auto deletions = begin_purge(db)) purge_table(db, table, *deletions);
         }
     }
 
@@ -80,6 +97,14 @@ public:
     std::unique_lock<std::mutex> exclude() { return std::unique_lock(mutex_); }
 
 private:
+    using Deletions = DeadRanges::Deletions;
+
+    // The tables that RocksDB compacts together.
+    struct Input {
+        uint64_t bytes = 0;
+        uint64_t last_table = 0;
+    };
+
     class NoCompactions {
     public:
         explicit NoCompactions(rocksdb::DB &db) : db_(db), were_disabled_(db.GetOptions().disable_auto_compactions) {
@@ -99,6 +124,15 @@ private:
         const bool were_disabled_;
     };
 
+    // Returns the deletions that are durable. A power failure must not keep a purge while losing its deletion.
+    std::optional<Deletions> begin_purge(rocksdb::DB &db) {
+        Deletions deletions = dead_.list();
+        if (!db.SyncWAL().ok()) return std::nullopt;
+
+        ++count_;
+        return deletions;
+    }
+
     // Drops the tables below level 0 that have no key outside `bounds`.
     static void drop_tables(rocksdb::DB &db, const Bounds &bounds) {
         auto tables = data_tables(db);
@@ -111,85 +145,78 @@ private:
         rocksdb::DeleteFilesInRange(&db, db.DefaultColumnFamily(), &start, &end, includes_end).PermitUncheckedError();
     }
 
-    // The largest key of an ingested table is the exclusive end of its range deletion.
-    static bool is_ingested(rocksdb::DB &db, const Table &table) {
-        rocksdb::Range range(table.smallestkey, table.largestkey);
-        rocksdb::TablePropertiesCollection all;
-        db.GetPropertiesOfTablesInRange(db.DefaultColumnFamily(), &range, 1, &all).PermitUncheckedError();
-
-        auto found = all.find(table.db_path + table.name);
-        if (found == all.end()) return false;
-        return found->second->user_collected_properties.count("rocksdb.external_sst_file.version") > 0;
-    }
-
-    // Rewrites every table that overlaps `bounds`, because a read stops at the first of several corrupt tables.
-    void rewrite_tables(rocksdb::DB &db, const Bounds &bounds) {
-        const auto tables = data_tables(db);
-        std::map<std::string, std::vector<Bounds>> remaining;
-
-        // The oldest tables are last.
-        for (auto table = tables.rbegin(); table != tables.rend(); ++table) {
-            std::vector<Bounds> dead = std::move(dead_ranges_[table->name]);
-
-            if (overlaps(*table, bounds)) {
-                dead.push_back(bounds);
-                if (drop_oldest(db, *table, dead)) continue;
-
-                // A neighbour may have newer pairs in the ranges that were cleared earlier.
-                uint64_t input = input_bytes(db, *table);
-                auto skipped = input == table->size ? dead : std::vector{bounds};
-                if (input <= REWRITTEN_BYTES_MAX && rewrite(db, *table, skipped)) continue;
-            }
-
-            if (!dead.empty()) remaining[table->name] = std::move(dead);
+    static void purge_table(rocksdb::DB &db, const Table &table, const Deletions &deletions) {
+        if (is_dead(db, table, deletions)) {
+            if (table.level > 0) drop_with_enclosed(db, table, deletions);
+            drop_oldest(db, table);
         }
-        dead_ranges_ = std::move(remaining);
+
+        // A newer neighbour may have live pairs in a range that is dead in this table.
+        std::optional<Input> input = input_of(db, table);
+        if (!input || input->bytes > REWRITTEN_BYTES_MAX) return;
+
+        auto skipped = DeadRanges::select(deletions, input->last_table, {table.smallestkey, table.largestkey + '\0'});
+        if (!skipped.empty()) rewrite(db, table, skipped);
     }
 
-    // Drops a table that has only dead pairs, even in level 0. RocksDB rejects this unless no table is older.
-    static bool drop_oldest([[maybe_unused]] rocksdb::DB &db, const Table &table, const std::vector<Bounds> &dead) {
-        if (skip_ranges(dead, table.smallestkey) <= table.largestkey) return false;
+    static bool is_dead(rocksdb::DB &db, const Table &table, const Deletions &deletions) {
+        Bounds bounds = bounds_of(db, table);
+        return covers(DeadRanges::select(deletions, file_number(table.name), bounds), bounds);
+    }
+
+    // RocksDB rejects this unless no table is older.
+    static void drop_oldest([[maybe_unused]] rocksdb::DB &db, [[maybe_unused]] const Table &table) {
 #if ROCKSDB_MAJOR < 9
-        return db.DeleteFile(table.name).ok();
-#else
-        return false;
+        db.DeleteFile(table.name).PermitUncheckedError();
 #endif
     }
 
-    // Below level 0, RocksDB compacts a table together with the chain of neighbours that share their boundary keys.
-    static uint64_t input_bytes(rocksdb::DB &db, const Table &table) {
-        if (table.level == 0) return table.size;
+    // RocksDB also drops the tables of the other levels that lie within the table's keys, so they must be dead too.
+    static void drop_with_enclosed(rocksdb::DB &db, const Table &table, const Deletions &deletions) {
+        for (const Table &other : data_tables(db)) {
+            bool is_within = other.smallestkey >= table.smallestkey && other.largestkey <= table.largestkey;
+            if (other.level > 0 && is_within && !is_dead(db, other, deletions)) return;
+        }
 
-        uint64_t total = 0;
+        rocksdb::Slice first(table.smallestkey);
+        rocksdb::Slice last(table.largestkey);
+        rocksdb::DeleteFilesInRange(&db, db.DefaultColumnFamily(), &first, &last, true).PermitUncheckedError();
+    }
+
+    // Below level 0, RocksDB compacts a table together with the chain of neighbours that share their boundary keys.
+    // Returns nothing if the table no longer exists.
+    static std::optional<Input> input_of(rocksdb::DB &db, const Table &table) {
+        Input chain;
         std::string chain_end;
+        bool has_table = false;
+
         for (const Table &other : data_tables(db)) {
             if (other.level != table.level) continue;
 
-            if (other.smallestkey != chain_end) {
-                if (other.smallestkey > table.largestkey) break;
-                total = 0;
+            if (table.level == 0 || other.smallestkey != chain_end) {
+                if (has_table) break;
+                chain = {};
             }
-            total += other.size;
+            chain = {chain.bytes + other.size, std::max(chain.last_table, file_number(other.name))};
             chain_end = other.largestkey;
+            has_table |= other.name == table.name;
         }
-        return total;
+        return has_table ? std::optional(chain) : std::nullopt;
     }
 
-    static bool rewrite(rocksdb::DB &db, const Table &table, const std::vector<Bounds> &skipped) {
+    static void rewrite(rocksdb::DB &db, const Table &table, const std::vector<Bounds> &skipped) {
         rocksdb::CompactionOptions options;
         options.compression = rocksdb::kDisableCompressionOption;
         options.max_subcompactions = 1;
         if (table.level > 0) options.output_file_size_limit = db.GetOptions().target_file_size_base;
 
         SkipRanges::Scope scope(skipped);
-        return db.CompactFiles(options, {table.name}, table.level).ok();
+        db.CompactFiles(options, {table.name}, table.level).PermitUncheckedError();
     }
 
+    const DeadRanges &dead_;
     std::atomic<uint64_t> count_{0};
     std::mutex mutex_;
-    // For each table that could not be purged, the ranges that were cleared after it was written. A table that is
-    // corrupt in several partitions can be rewritten when the last of them is cleared.
-    std::map<std::string, std::vector<Bounds>> dead_ranges_;
 };
 
 } // namespace raftyard::rocks::detail

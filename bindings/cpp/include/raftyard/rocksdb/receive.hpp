@@ -115,7 +115,7 @@ private:
         check_transfer(rocksdb::Env::Default()->GetFileSize(path_, &stored_bytes));
         if (stored_bytes > 2 * received.remaining()) reject();
 
-        auto plain = rocksdb::NewCompositeEnv(std::make_shared<QuotaAsNoSpace>(rocksdb::FileSystem::Default()));
+        auto plain = rocksdb::NewCompositeEnv(std::make_shared<ErrnoCodes>(rocksdb::FileSystem::Default()));
         std::unique_ptr<rocksdb::WritableFile> file;
         check_transfer(plain->NewWritableFile(verbatim, &file, {}));
         while (received.remaining() > 0) check_transfer(file->Append(received.read(STEP_BYTES_MAX)));
