@@ -6,6 +6,9 @@ three nodes, and flips a bit in, truncates or deletes one file of one store. It 
 the data in a random order. A node may refuse to open with exit code 1 and an `error:` line, and its store is then
 emptied.
 
+Every fifth seed instead damages cold data. It flips a bit in a different partition on each of two nodes, and then uses
+only other partitions while it provokes compactions. If a node reports the damage, its bad files must disappear.
+
 A round fails if a result is wrong, if replicas differ, if a node crashes, or if a step still fails after two minutes.
 Each round has the next seed, which fixes its choices but not its timing. A failed round keeps its directory.
 """
@@ -21,7 +24,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from example_nodes import TARGET, Failure, Node, is_ok, wait_until
@@ -33,6 +37,20 @@ KEYS = PARTITIONS * KEYS_PER_PARTITION
 EDGE_BYTES = 2000
 # A node logs this if a store has returned wrong data without an error.
 DIVERGENCE = re.compile("replica is quarantined.*(differs|disputed)")
+QUARANTINE = "replica is quarantined"
+
+SEEDS_PER_COLD_ROUND = 5
+# The hot partitions enclose the cold partitions, so that each new table overlaps the damaged tables.
+COLD_PARTITIONS = (1, 4)
+HOT_PARTITIONS = (0, PARTITIONS - 1)
+# Each restart adds a table, and the engines compact after at most 16 tables.
+COLD_RESTARTS_MAX = 18
+# The time in which a restarted store can compact and report the damage.
+COMPACTION_SECONDS = 2
+# Random text of this length is unique, and LZ4 and Snappy rarely interrupt it.
+NEEDLE_BYTES = 24
+NEEDLES_MAX = 64
+NOT_A_TABLE = re.compile(r"journal.*|.*\.(log|trash)")
 
 
 def damage_file(store: Path, choices: random.Random) -> str:
@@ -66,6 +84,26 @@ def damage_file(store: Path, choices: random.Random) -> str:
     return f"{action} {name} at {offset} of {size}"
 
 
+def damage_value(store: Path, value: str, choices: random.Random) -> list[Path]:
+    """Flips a bit of a value in each table that has the value, and returns those tables."""
+    paths = [path for path in sorted(store.rglob("*")) if path.is_file() and not NOT_A_TABLE.fullmatch(path.name)]
+    contents = {path: path.read_bytes() for path in paths}
+
+    for _ in range(NEEDLES_MAX):
+        start = choices.randrange(len(value) - NEEDLE_BYTES)
+        needle = value[start : start + NEEDLE_BYTES].encode()
+        offsets = {path: offset for path, content in contents.items() if (offset := content.find(needle)) >= 0}
+
+        # Tables may be hard links to one file, so each write must have the same result.
+        for path, offset in offsets.items():
+            with path.open("r+b") as file:
+                os.pwrite(file.fileno(), bytes([needle[0] ^ 1]), offset)
+        if offsets:
+            return list(offsets)
+
+    raise Failure(f"no table in {store} has the text of a value; turn off compression other than LZ4 and Snappy")
+
+
 def key_of(number: int) -> str:
     return f"key{number:03}"
 
@@ -75,6 +113,7 @@ class Round:
         self.args = args
         self.choices = random.Random(seed)
         self.steps: list[str] = []
+        self.is_cold = seed % SEEDS_PER_COLD_ROUND == 0
 
         self.nodes = [Node(args.program, number, directory / str(number), cleanup) for number in (1, 2, 3, 4)]
         self.restored = Node(args.program, 1, directory / "restored", cleanup)
@@ -84,13 +123,17 @@ class Round:
         self.pairs: dict[str, str] = {}
         # After a write with an unknown outcome, a key may also have its old value. Such a key gets no further writes.
         self.alternatives: dict[str, str | None] = {}
+        self.first_values: dict[str, str] = {}
 
     def run(self) -> None:
         self.fill()
-        self.damage()
+        if self.is_cold:
+            self.damage_cold_data()
+        else:
+            self.damage()
 
         # Any of these steps can be the first to meet the damage.
-        steps = [self.read, self.write, self.move, self.back_up]
+        steps: list[Callable[[], None]] = [self.read, self.write, self.move, self.back_up]
         self.choices.shuffle(steps)
         for step in [*steps, self.write, self.read]:
             self.steps.append(step.__name__.replace("_", " "))
@@ -111,6 +154,7 @@ class Round:
             self.split(partition)
         for number in range(KEYS):
             self.change("put", key_of(number))
+        self.first_values = dict(self.pairs)
 
         for _ in range(2):
             self.victim.shut_down()
@@ -159,15 +203,71 @@ class Round:
         else:
             self.steps.append("restarted")
 
+    def damage_cold_data(self) -> None:
+        victims = (self.victim, self.bystander)
+        bad_files = {node: self.damage_partition(node, cold) for node, cold in zip(victims, COLD_PARTITIONS)}
+
+        for _ in range(COLD_RESTARTS_MAX):
+            self.write(HOT_PARTITIONS)
+            time.sleep(COMPACTION_SECONDS)
+
+            unaware = [node for node in victims if QUARANTINE not in node.log()]
+            if not unaware:
+                break
+            for node in unaware:
+                node.shut_down()
+                node.start("--initial", self.members)
+                self.write(HOT_PARTITIONS)
+
+        for node in victims:
+            if QUARANTINE in node.log():
+                self.wait_for_deletion(bad_files[node])
+                self.steps.append(f"node {node.id} has dropped the damage")
+            else:
+                self.steps.append(f"node {node.id} has not met the damage")
+
+        self.wait_for_status("settled .*")
+        if QUARANTINE in self.client.log():
+            raise Failure(f"node {self.client.id} has quarantined a sound replica")
+
+    def damage_partition(self, node: Node, partition: int) -> list[Path]:
+        # Some engines move their log into tables only when they open.
+        node.shut_down()
+        node.start("--initial", self.members)
+        node.shut_down()
+
+        # The neighbours of such a key are in the same table, so that the damage stays within its partition.
+        first = partition * KEYS_PER_PARTITION
+        inner = map(key_of, range(first + 3, first + KEYS_PER_PARTITION - 3))
+        unchanged = [key for key in inner if self.pairs.get(key) == self.first_values[key]]
+        key = self.choices.choice([key for key in unchanged if key not in self.alternatives])
+
+        tables = damage_value(node.store, self.pairs[key], self.choices)
+        self.steps.append(f"flip the cold {key} on node {node.id}")
+
+        node.start("--initial", self.members)
+        self.wait_for_status("settled .*")
+        return tables
+
+    def wait_for_deletion(self, paths: list[Path]) -> None:
+        """The other partitions must accept writes meanwhile."""
+
+        def are_deleted() -> bool:
+            self.write(HOT_PARTITIONS)
+            return not any(path.exists() for path in paths)
+
+        wait_until(are_deleted, lambda: f"the store keeps its bad files {', '.join(map(str, paths))}")
+
     def read(self) -> None:
         self.check_scan(self.client)
         for key in map(key_of, range(KEYS)):
             reply = self.call(self.client, f"get {key}", lambda reply: is_ok(reply) or "key does not exist" in reply)
             self.check_value(key, reply[3:] if is_ok(reply) else None)
 
-    def write(self) -> None:
+    def write(self, partitions: Iterable[int] = range(PARTITIONS)) -> None:
         """An append reads the old value on every replica, and shows a lost or repeated command."""
-        for first in range(0, KEYS, KEYS_PER_PARTITION):
+        for partition in partitions:
+            first = partition * KEYS_PER_PARTITION
             for verb in ("put", "append", "append", "delete"):
                 self.change(verb, key_of(first + self.choices.randrange(KEYS_PER_PARTITION)))
 
@@ -268,6 +368,7 @@ def main() -> None:
     parser.add_argument("program", metavar="PROGRAM", type=lambda path: Path(path).resolve())
     parser.add_argument("--rounds", type=int, default=200, help="default: 200")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the first round (default: 1)")
+    parser.add_argument("--cold", action="store_true", help="run only the seeds that damage cold data")
     parser.add_argument("--jobs", type=int, default=4, help="the number of concurrent rounds (default: 4)")
     parser.add_argument("--mib", type=int, default=2, help="the size of the data, from 1 to 90 (default: 2)")
     parser.add_argument("--dir", type=Path, default=TARGET, help="a directory on a disk (default: target)")
@@ -278,9 +379,14 @@ def main() -> None:
     if args.rounds < 1 or args.jobs < 1 or not 1 <= args.mib <= 90:
         parser.error("--rounds and --jobs must be at least 1, and --mib must be from 1 to 90")
 
+    seeds = range(args.seed, args.seed + args.rounds)
+    if args.cold:
+        first = args.seed + -args.seed % SEEDS_PER_COLD_ROUND
+        seeds = range(first, first + args.rounds * SEEDS_PER_COLD_ROUND, SEEDS_PER_COLD_ROUND)
+
     args.dir.mkdir(parents=True, exist_ok=True)
     with concurrent.futures.ThreadPoolExecutor(args.jobs) as pool:
-        results = list(pool.map(lambda seed: run_round(args, seed), range(args.seed, args.seed + args.rounds)))
+        results = list(pool.map(lambda seed: run_round(args, seed), seeds))
 
     if not all(results):
         sys.exit(f"{results.count(False)} of {args.rounds} rounds have failed")
