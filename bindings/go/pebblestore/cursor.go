@@ -70,7 +70,7 @@ func (c *cursor) checkFaults() {
 	}
 
 	for _, fault := range faults.list() {
-		if fault.epoch.Load() > c.checkedEpoch && !c.keys.intersection(fault.keys(c.db)).isEmpty() {
+		if fault.cursorEpoch.Load() > c.checkedEpoch && !c.keys.intersection(fault.keys(c.db)).isEmpty() {
 			c.err = fault.err
 		}
 	}

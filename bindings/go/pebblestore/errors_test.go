@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -170,7 +171,12 @@ func TestDamageInReplacedDataIsRemovedWithoutAReport(t *testing.T) {
 	s.maintainer.stop()
 	check(s.db.DeleteRange(dataSpan(between(10, 20)).start, dataSpan(between(10, 20)).end, pebble.NoSync))
 	fill(s, 10, 20, []byte("new"))
+
+	// The compaction's failure must not reach a reader of the new copy.
+	reader := must(s.Snapshot(between(10, 20))).Reader.(io.ReadCloser)
 	expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+	_, err := io.ReadAll(reader)
+	expectError(t, errors.Join(err, reader.Close()), nil)
 
 	reviewAll(s)
 	expectError(t, s.KnownDamage(everything), nil)
@@ -208,6 +214,26 @@ func TestAnUnreadableSectorIsCorruptionAndNeverLosesALivePair(t *testing.T) {
 	clearRange(s, between(10, 20))
 	reviewAll(s)
 	expectError(t, compactAll(s), nil)
+}
+
+func TestATruncatedTableIsReportedOnlyOnceForEachRange(t *testing.T) {
+	s := withCorruptPair(t, 15, noise, 100)
+	s.maintainer.stop()
+	expectError(t, compactAll(s), raftyard.ErrStoreCorrupt)
+
+	faults := &s.db.tables.faults
+	first := faults.list()[0]
+	check(os.Truncate(first.table, first.offset))
+	reviewAll(s)
+	expectError(t, s.KnownDamage(between(0, 10)), raftyard.ErrStoreCorrupt)
+
+	clearRange(s, between(0, 10))
+	_, err := s.Read(raftyard.Request{Key: numbered(25)})
+	expectError(t, err, raftyard.ErrStoreCorrupt)
+
+	reviewAll(s)
+	expectError(t, s.KnownDamage(between(0, 10)), nil)
+	expectError(t, s.KnownDamage(between(20, 30)), raftyard.ErrStoreCorrupt)
 }
 
 func reviewAll(s *Store) {

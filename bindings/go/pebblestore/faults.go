@@ -25,8 +25,14 @@ type faults struct {
 	all   []*fault
 }
 
-// report returns err.
+// report notes a failure that any reader may have had, and returns err.
 func (f *faults) report(b block, err error) error {
+	return f.reportFor(false, b, err)
+}
+
+// reportFor keeps the failures of compactions from the cursors. A compaction also reads deleted pairs, so its failure
+// would otherwise quarantine the replicas that have replaced the damaged ones.
+func (f *faults) reportFor(isForCompaction bool, b block, err error) error {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
 
@@ -36,11 +42,26 @@ func (f *faults) report(b block, err error) error {
 	})
 	if index < 0 {
 		index = len(f.all)
-		f.all = append(f.all, &fault{block: b, err: err, uncleared: []span{allKeys}})
+		f.all = append(f.all, &fault{block: b, err: err, uncleared: f.unclearedIn(b.table)})
 	}
 
-	f.all[index].epoch.Store(f.epoch.Add(1))
+	epoch := f.epoch.Add(1)
+	f.all[index].epoch.Store(epoch)
+	if !isForCompaction {
+		f.all[index].cursorEpoch.Store(epoch)
+	}
 	return err
+}
+
+// unclearedIn returns the keys that a new fault of a table can affect. A truncated table fails in many blocks, and each
+// of them would otherwise be reported for the replicas that have already been replaced. The caller holds the mutex.
+func (f *faults) unclearedIn(table string) []span {
+	for _, known := range f.all {
+		if known.table == table && known.coversTable {
+			return known.uncleared
+		}
+	}
+	return []span{allKeys}
 }
 
 func (f *faults) list() []*fault {
@@ -83,10 +104,12 @@ func (f *faults) noteCleared(keys span) {
 }
 
 // narrow limits a fault to the keys of its block, and returns those keys that have not been cleared.
-func (f *faults) narrow(fault *fault, keys span) []span {
+func (f *faults) narrow(fault *fault, found location) []span {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
 
+	keys := found.keys
+	fault.coversTable = found.kind != dataBlock
 	fault.uncleared = subtract(fault.uncleared, span{allKeys.start, keys.start})
 	fault.uncleared = subtract(fault.uncleared, span{keys.end, allKeys.end})
 	return fault.uncleared
@@ -116,14 +139,15 @@ func (f *faults) interceptor(b block) *fault {
 type fault struct {
 	block
 	err error
-	// epoch is the epoch of the latest failure.
-	epoch atomic.Uint64
+	// epoch is the epoch of the latest failure, and cursorEpoch that of the latest failure that a cursor may have had.
+	epoch, cursorEpoch atomic.Uint64
 	// While isFenced is set, every read of the block fails. Once isEmptied is set, every read returns an empty block.
 	isFenced, isEmptied atomic.Bool
 
-	// The mutex of the faults guards these two fields. uncleared has the keys that no range deletion has covered since
-	// the first failure.
+	// The mutex of the faults guards these three fields. uncleared has the keys that no range deletion has covered
+	// since the first failure.
 	uncleared   []span
+	coversTable bool
 	isConfirmed bool
 
 	locating sync.Mutex

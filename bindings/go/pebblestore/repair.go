@@ -36,7 +36,7 @@ func needsReplacement(db *database, f *fault) bool {
 	}
 
 	// A compaction reads no filter, so it replaces a corrupt filter without help.
-	uncleared := db.tables.faults.narrow(f, found.keys)
+	uncleared := db.tables.faults.narrow(f, found)
 	if found.kind == filterBlock || !isStillCorrupt(db, f.block) {
 		return false
 	}

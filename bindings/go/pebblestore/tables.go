@@ -65,7 +65,7 @@ func (f *tableFS) Open(path string, options ...vfs.OpenOption) (vfs.File, error)
 		return nil, err
 	}
 
-	table := &tableFile{File: file, path: path, faults: &f.faults}
+	table := &tableFile{File: file, path: path, faults: &f.faults, isForCompaction: isForCompaction}
 	if isForCompaction {
 		return compactionInput{table, f.faults.epoch.Load(), &f.pacer}, nil
 	}
@@ -103,8 +103,9 @@ func isTable(path string) bool {
 
 type tableFile struct {
 	vfs.File
-	path   string
-	faults *faults
+	path            string
+	faults          *faults
+	isForCompaction bool
 }
 
 // ReadAt relies on Pebble reading either exactly one block or the table's footer.
@@ -114,7 +115,7 @@ func (f *tableFile) ReadAt(data []byte, offset int64) (int, error) {
 		if known.isEmptied.Load() {
 			return copy(data, emptyBlock(len(data))), nil
 		}
-		return 0, f.faults.report(b, known.err)
+		return 0, f.faults.reportFor(f.isForCompaction, b, known.err)
 	}
 
 	count, err := f.File.ReadAt(data, offset)
@@ -126,7 +127,7 @@ func (f *tableFile) ReadAt(data []byte, offset int64) (int, error) {
 	}
 
 	err = fmt.Errorf("cannot read %s at offset %d: %w", f.path, offset, classifyRead(err))
-	return count, f.faults.report(b, err)
+	return count, f.faults.reportFor(f.isForCompaction, b, err)
 }
 
 func (f *tableFile) endsAt(offset int64) bool {
