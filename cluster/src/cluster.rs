@@ -410,9 +410,13 @@ impl Cluster {
     }
 
     /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that
-    /// was acknowledged before the call, and each partition is consistent in itself. The file gets its name only when it is complete and
-    /// fsynced. The backup has no sessions and no settings. Each partition is checked against a second replica if that is
-    /// possible, which [`Backup::is_checked`] reports.
+    /// was acknowledged before the call. The file gets its name only when it is complete and fsynced. The backup has no
+    /// sessions and no settings. Each partition is checked against a second replica if that is possible, which
+    /// [`Backup::is_checked`] reports.
+    ///
+    /// If the store has [cheap snapshots](crate::PartitionStore::has_cheap_snapshots), all partitions are from one
+    /// moment. The commands of all nodes wait briefly for that, and for less than a second in any case. If no such
+    /// moment can be captured, the backup continues partition by partition, and [`Backup::consistency`] has the reason.
     ///
     /// Until then, the file's name ends in `.raftyard.partial`. If this node crashes or stops, that file stays for
     /// [`resume_backup`](Cluster::resume_backup). Any other error deletes it, and so does dropping the operation.
@@ -425,7 +429,7 @@ impl Cluster {
 
     /// Continues an interrupted [`backup`](Cluster::backup) of this cluster, and copies only the partitions that its
     /// partial file lacks. Without such a file, it starts a new backup. **The backup contains the writes that were
-    /// acknowledged before its first call,** and may lack later writes.
+    /// acknowledged before its first call,** and may lack later writes. Its partitions are not from one moment.
     ///
     /// # Errors
     /// See `backup`. The partial file stays for the next call, unless the job is [cancelled](Cluster::cancel_backup).

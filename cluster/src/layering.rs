@@ -34,7 +34,7 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     &["lease", "presync", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client", "command_rules"],
-    &["cores", "integrity", "merging", "mismatches", "naming", "reporter", "rollback"],
+    &["cores", "integrity", "merging", "mismatches", "moments", "naming", "reporter", "rollback"],
     &["first_partition", "importer", "recovering", "splitter", "watchdog"],
     &["survey"],
     // The main tasks, which do not know each other.
@@ -75,6 +75,7 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
     ("lease", &["network"]),
     ("merging", &["groups", "local", "storage"]),
     ("mismatches", &["node", "network"]),
+    ("moments", &["groups", "storage"]),
     ("naming", &["local"]),
     ("presync", &["node", "groups", "storage"]),
     ("recovering", &["node", "network", "groups", "local", "integrity", "storage"]),

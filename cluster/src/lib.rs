@@ -81,7 +81,7 @@ mod store;
 mod tasks;
 mod vitals;
 
-pub use backup::{Backup, BackupError, JobKind, JobStatus};
+pub use backup::{Backup, BackupError, Consistency, JobKind, JobStatus};
 pub use catalog::{NodeState, Usage};
 pub use cluster::Cluster;
 #[doc(hidden)]

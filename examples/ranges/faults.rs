@@ -255,6 +255,10 @@ impl PartitionStore for FaultyLsm {
         self.lsm.snapshot(range)
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.lsm.has_cheap_snapshots()
+    }
+
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         if matches!(&*self.fault(), "full" | "failed") {
             Err(io::ErrorKind::StorageFull.into())

@@ -43,6 +43,18 @@ impl Deadline {
         Deadline { cancellation: Cancellation::OnDrop, ..self }
     }
 
+    /// The time at which the caller gives up.
+    #[must_use]
+    pub const fn instant(self) -> Instant {
+        self.at
+    }
+
+    /// Whether the request ends when the receiver of its reply is dropped.
+    #[must_use]
+    pub const fn ends_on_drop(self) -> bool {
+        matches!(self.cancellation, Cancellation::OnDrop)
+    }
+
     /// Whether the caller has given up. `is_dropped` is whether the receiver of the reply is gone.
     #[inline(always)]
     pub(crate) fn is_over(self, now: Instant, is_dropped: bool) -> bool {

@@ -40,7 +40,7 @@ pub(super) async fn transfer(cluster: &Cluster, task: &Arc<Task>, kind: JobKind)
 }
 
 pub(super) fn describe(headline: &str, backup: &Backup) -> Reply {
-    let Backup { identity, application_version, partitions, bytes, checked_partitions } = *backup;
+    let Backup { identity, application_version, partitions, bytes, checked_partitions, consistency } = *backup;
     let identity = identity.map(|identity| identity.to_string());
 
     let mut text = format!(
@@ -48,6 +48,7 @@ pub(super) fn describe(headline: &str, backup: &Backup) -> Reply {
         size(bytes),
         identity.as_deref().unwrap_or("unknown"),
     );
+    text += &format!("\nThe backup is {consistency}.");
     if !backup.is_checked() {
         let unchecked = partitions.saturating_sub(checked_partitions);
         text += &format!("\nPartitions that no second replica has confirmed: {unchecked}. Keep an older backup too.");
@@ -59,6 +60,8 @@ pub(super) fn describe(headline: &str, backup: &Backup) -> Reply {
         .with("partitions", partitions)
         .with("bytes", bytes)
         .with("checked_partitions", checked_partitions)
+        .with("is_from_one_moment", backup.is_from_one_moment())
+        .with("consistency", consistency.to_string())
 }
 
 pub(super) fn list(jobs: &[JobStatus]) -> Reply {

@@ -4,12 +4,14 @@
 //! store. A third replica reads its data only if the second replica cannot confirm the copy.
 
 use super::ClusterClient;
-use crate::controller::{Capture, verify};
+use crate::codec::{decode, encode};
+use crate::context::NodeContext;
+use crate::controller::{Capture, Message, MomentCall, verify};
 use crate::erased::OrderBy;
 use crate::local::{Digest, Fingerprint};
 use crate::partition::Content;
 use crate::quarantine::Mark;
-use crate::range::KeyRange;
+use crate::range::{Descriptor, Direction, KeyRange};
 use futures_util::future::join;
 use raftyard_node::{Member, NodeId};
 use std::collections::VecDeque;
@@ -42,22 +44,53 @@ pub(super) struct Check<'a> {
     hashes: Vec<Fingerprint>,
 }
 
+pub(super) fn patience(context: &NodeContext) -> Duration {
+    context.request_timeout() / TIMEOUT_DIVISOR
+}
+
 impl<'a> Checker<'a> {
     pub(super) const fn new(cluster: &'a ClusterClient) -> Checker<'a> {
         Checker { cluster, has_unique_snapshots: AtomicBool::new(false) }
     }
 
-    pub(super) fn patience(&self) -> Duration {
-        self.cluster.context.request_timeout() / TIMEOUT_DIVISOR
-    }
-
     /// Returns the mark of a voter, if it takes its view in time.
     async fn mark_on(&self, capture: &Capture<'_>, voter: Member) -> Option<Mark> {
+        let context = &self.cluster.context;
         let is_troubled = self.cluster.catalog.view().is_troubled(voter.node);
-        let patience = if is_troubled { self.cluster.context.call_timeout() } else { self.patience() };
+        let patience = if is_troubled { context.call_timeout() } else { patience(context) };
+
+        if capture.is_of_moment {
+            return self.mark_of_snapshot(capture, voter, patience).await;
+        }
 
         let condition = capture.wait_for(voter, patience).await?;
         capture.is_reached_by(&condition).then_some(condition.mark)
+    }
+
+    /// A snapshot stays open when its replica is moved or merged away, and is lost when its node restarts. The state of
+    /// the replica therefore says nothing about an old snapshot.
+    async fn mark_of_snapshot(&self, capture: &Capture<'_>, voter: Member, patience: Duration) -> Option<Mark> {
+        let call = encode(&Message::Moment(MomentCall::Inspect(capture.id())));
+        let inspect = || async {
+            let reply = self.cluster.network.call(patience, voter.node, call.clone()).await.ok()?;
+            decode::<Option<Mark>>(&reply).ok()
+        };
+
+        if let Some(mark) = inspect().await? {
+            return Some(mark);
+        }
+        capture.wait_for(voter, patience).await?;
+        inspect().await?
+    }
+
+    /// The partitions that have the keys of a capture now, according to the routes.
+    fn current_partitions(&self, capture: &Capture<'_>, range: &KeyRange) -> Vec<Descriptor> {
+        let mut routes = self.cluster.groups.routes();
+        routes.learn_record(&capture.record);
+
+        let next =
+            |last: &&Descriptor| routes.descriptor_of(last.range.end.as_ref().filter(|end| range.contains(end))?);
+        std::iter::successors(routes.descriptor_of(&range.start), next).cloned().collect()
     }
 
     async fn trusted_digest(&self, capture: &Capture<'_>, voter: Member) -> Digest {
@@ -145,7 +178,8 @@ impl<'a> Check<'a> {
         let Some(other) = self.unasked.front() else { return false };
 
         let ClusterClient { catalog, groups, .. } = checker.cluster;
-        let result = Capture::take(Some(catalog), groups, self.range, Content::Checksum, checker.patience()).await;
+        let result =
+            Capture::take(Some(catalog), groups, self.range, Content::Checksum, patience(groups.context())).await;
         let Some(capture) = result.ok().filter(|new| new.record.descriptor == self.capture.record.descriptor) else {
             return false;
         };
@@ -157,23 +191,39 @@ impl<'a> Check<'a> {
     /// Decides about a copy whose bytes differ from those of other replicas. The snapshots of some stores differ even
     /// if their data is equal, so the store's checksums decide where they exist.
     async fn resolve_mismatch(&self, copied: Fingerprint) -> Result<bool, String> {
+        let groups = &self.checker.cluster.groups;
         let partition = &self.capture.record.descriptor;
         let hashes = &self.hashes[..];
         let source = self.source();
-        let verification = verify(&self.checker.cluster.groups, partition).await.map_err(|error| error.to_string())?;
+
+        // The partition may have been split, merged or moved while its snapshot has waited.
+        let mut source_differs = false;
+        let mut uncompared = Some(self.range.clone());
+        for current in self.checker.current_partitions(self.capture, self.range) {
+            let verification = verify(groups, &current).await.map_err(|error| error.to_string())?;
+            source_differs |= verification.differing.contains(&source);
+
+            let has_source = groups.routes().locate_group(current.group).is_some_and(|to| to.nodes.contains(&source));
+            if verification.is_consistent() && has_source {
+                uncompared = uncompared.and_then(|rest| match current.range.contains(&rest.start) {
+                    true => rest.after_boundary(current.range.end?, Direction::Forward),
+                    false => Some(rest),
+                });
+            }
+        }
 
         // Equal data may give other bytes, so only the checksums can quarantine the source. The backup just avoids it.
         let is_outvoted = matches!(hashes, [first, second] if first == second);
 
         // If nothing else decides between two snapshots, the shorter one is more likely to lack data.
         let may_be_short = self.is_first_attempt && matches!(hashes, [other] if other.bytes > copied.bytes);
-        if is_outvoted || may_be_short || verification.differing.contains(&source) {
+        if is_outvoted || may_be_short || source_differs {
             tracing::warn!(group = %partition.group, node = %source, "a backup has rejected a replica's snapshot");
             return Err(format!("the snapshot of node {source} differs from that of another replica"));
         }
 
         // With only two snapshots, nothing shows that the store's snapshots normally differ.
-        let is_checked = hashes.len() > 1 && verification.is_consistent();
+        let is_checked = hashes.len() > 1 && uncompared.is_none();
         if is_checked && !hashes.contains(&copied) {
             self.checker.has_unique_snapshots.store(true, Ordering::Relaxed);
         }

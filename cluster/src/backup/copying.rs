@@ -3,11 +3,12 @@
 //! All voters take a snapshot at one log index. One of them is the *source*, and sends its snapshot. The snapshots of
 //! the others serve to check the copy.
 
-use super::checking::{Check, Checker};
+use super::checking::{Check, Checker, patience};
 use super::file::Writer;
 use super::job::Tally;
+use super::moment::Moment;
 use super::slots::Slots;
-use super::{BackupError, Blocking, ClusterClient, Job, Output};
+use super::{BackupError, Blocking, ClusterClient, Consistency, Job, Output};
 use crate::codec::{decode, encode, encode_extended};
 use crate::controller::{Capture, Lease, Message, explain_stop};
 use crate::error::RequestError;
@@ -32,6 +33,7 @@ pub(super) struct Copier<'a> {
     cluster: &'a ClusterClient,
     job: &'a Job,
     writer: &'a Blocking<Writer<Output>>,
+    moment: &'a Moment<'a>,
     checker: Checker<'a>,
     slots: Slots,
     /// A capture needs space in the log. A backup must work without that space too, and is then unchecked.
@@ -57,9 +59,14 @@ struct Copied {
 type Attempted<T> = Result<Result<T, String>, BackupError>;
 
 impl<'a> Copier<'a> {
-    pub(super) fn new(cluster: &'a ClusterClient, job: &'a Job, writer: &'a Blocking<Writer<Output>>) -> Copier<'a> {
+    pub(super) fn new(
+        cluster: &'a ClusterClient,
+        job: &'a Job,
+        writer: &'a Blocking<Writer<Output>>,
+        moment: &'a Moment<'a>,
+    ) -> Copier<'a> {
         let checker = Checker::new(cluster);
-        Copier { cluster, job, writer, checker, slots: Slots::default(), is_log_full: false.into() }
+        Copier { cluster, job, writer, moment, checker, slots: Slots::default(), is_log_full: false.into() }
     }
 
     /// Each snapshot starts where the previous one has ended, so splits and merges leave no gap.
@@ -104,12 +111,17 @@ impl<'a> Copier<'a> {
 
     /// Returns `None` if the range can only be copied without a check.
     async fn capture(&self, range: &KeyRange) -> Result<Option<Capture<'a>>, RequestError> {
+        if let Some(capture) = self.moment.take(range) {
+            return Ok(Some(capture));
+        }
+        self.moment.give_up(Consistency::CapturedAgain);
+
         if self.is_log_full.load(Ordering::Relaxed) || self.cluster.catalog.is_restoring() {
             return Ok(None);
         }
 
         let ClusterClient { catalog, groups, .. } = self.cluster;
-        match Capture::take(Some(catalog), groups, range, Content::Snapshot, self.checker.patience()).await {
+        match Capture::take(Some(catalog), groups, range, Content::Snapshot, patience(groups.context())).await {
             Err(error @ RequestError::Failed(_)) if error.root_cause() == Cause::MachineFailed => Err(error),
             Err(error) if error.root_cause() == Cause::DiskFull => {
                 self.is_log_full.store(true, Ordering::Relaxed);
@@ -122,6 +134,9 @@ impl<'a> Copier<'a> {
     async fn copy_checked(&self, capture: &Capture<'_>, task: &mut Task<'_>) -> Attempted<Copied> {
         let range = task.range.intersection(&capture.record.descriptor.range).expect("the partition has the first key");
         let Some(mut check) = Check::new(&self.checker, capture, &range, &task.tried).await else {
+            if capture.is_of_moment {
+                return Ok(Err("no sound replica has kept its snapshot".to_owned()));
+            }
             return self.copy_unchecked(task).await;
         };
 

@@ -8,7 +8,7 @@
 //! at a time, and the frames of different slots are interleaved. A snapshot that was abandoned has no `END` frame.
 //! Version 1 uses only slot 0, and has its ranges in ascending order.
 
-use super::{Backup, BackupError};
+use super::{Backup, BackupError, Consistency};
 use crate::codec::{decode, decode_extended, encode, encode_extended};
 use crate::controller::WINDOW_CHUNKS;
 use crate::erased::OrderedMap;
@@ -37,8 +37,9 @@ const BEGIN: u8 = 2;
 const CHUNK: u8 = 3;
 /// Ends a snapshot. The payload is [`CHECKED`] if a second replica has confirmed the snapshot, and is otherwise empty.
 const END: u8 = 4;
-/// The last frame. Its payload is the application's version (`u64`), the number of checked partitions, and the highest
-/// generation (`u64`). Zeroes at the end are omitted, and earlier releases ignore the numbers that they do not know.
+/// The last frame. Its payload is the application's version (`u64`), the number of checked partitions, the highest
+/// generation (`u64`), and the code of the [`Consistency`]. Zeroes at the end are omitted, and earlier releases ignore
+/// the numbers that they do not know.
 const TRAILER: u8 = 5;
 
 const CHECKED: &[u8] = &[1];
@@ -73,6 +74,8 @@ pub(super) struct Contents {
     pub(super) length: u64,
     /// The highest generation of the cluster when the backup was complete, or zero if it is unknown.
     pub(super) generation: u64,
+    /// It is known only when the backup is complete.
+    pub(super) consistency: Consistency,
     open: OrderedMap<u8, Part>,
 }
 
@@ -128,11 +131,7 @@ impl Contents {
 
     /// The ranges that have no complete snapshot, in ascending order.
     pub(super) fn gaps(&self) -> Vec<KeyRange> {
-        let ends = self.parts.values().map(|part| part.range.end.clone());
-        let starts = self.parts.keys().cloned().map(Some).chain([None]);
-        let between = std::iter::once(Some(Bytes::new())).chain(ends).zip(starts);
-
-        between.filter_map(|(start, end)| KeyRange { start: start?, end }.non_empty()).collect()
+        gaps_between(self.parts.values().map(|part| &part.range))
     }
 
     /// Adds a frame of a snapshot. `end` is the offset after that frame.
@@ -181,6 +180,7 @@ impl Contents {
             partitions: self.parts.len(),
             bytes: self.parts.values().map(|part| part.bytes).sum(),
             checked_partitions,
+            consistency: self.consistency,
         })
     }
 }
@@ -209,13 +209,20 @@ impl<W: Write> Writer<W> {
         self.add_frame(tag(slot, END), if is_checked { CHECKED } else { &[] })
     }
 
-    pub(super) fn finish(&mut self, application_version: u64, generation: u64) -> Result<Backup, BackupError> {
+    pub(super) fn finish(
+        &mut self,
+        application_version: u64,
+        generation: u64,
+        consistency: Consistency,
+    ) -> Result<Backup, BackupError> {
+        self.contents.consistency = consistency;
         let checked = self.contents.parts.values().filter(|part| part.is_checked).count();
         let backup = self.contents.describe(application_version, checked)?;
 
-        let trailer = match generation {
-            0 => encode_extended(&application_version, (checked > 0).then_some(checked)),
-            _ => encode(&(application_version, checked, generation)),
+        let trailer = match (generation, consistency.code()) {
+            (0, 0) => encode_extended(&application_version, (checked > 0).then_some(checked)),
+            (_, 0) => encode(&(application_version, checked, generation)),
+            (_, code) => encode(&(application_version, checked, generation, code)),
         };
         self.write_frame(TRAILER, &trailer)?;
         self.output.flush()?;
@@ -264,6 +271,9 @@ impl<R: Read + Seek> Reader<R> {
             if tag == TRAILER {
                 let (version, checked) = decode_extended(&payload).map_err(undecodable)?;
                 self.contents.generation = decode::<(u64, usize, u64)>(&payload).map_or(0, |(_, _, last)| last);
+
+                let code = decode::<(u64, usize, u64, usize)>(&payload).map_or(0, |(.., last)| last);
+                self.contents.consistency = Consistency::from_code(code);
                 return self.contents.describe(version, checked.unwrap_or(0)).map(Some);
             }
             self.contents.add_frame(tag, &payload, self.offset)?;
@@ -353,6 +363,15 @@ impl<R: Read + Seek> Reader<R> {
     fn corrupt(&self) -> BackupError {
         invalid(&format!("it is corrupt at byte {}", self.offset))
     }
+}
+
+/// Returns the keys outside of `ranges`, which must be ascending and must not overlap.
+pub(super) fn gaps_between<'a>(ranges: impl Iterator<Item = &'a KeyRange> + Clone) -> Vec<KeyRange> {
+    let ends = ranges.clone().map(|range| range.end.clone());
+    let starts = ranges.map(|range| Some(range.start.clone())).chain([None]);
+    let between = std::iter::once(Some(Bytes::new())).chain(ends).zip(starts);
+
+    between.filter_map(|(start, end)| KeyRange { start: start?, end }.non_empty()).collect()
 }
 
 const fn tag(slot: u8, kind: u8) -> u8 {

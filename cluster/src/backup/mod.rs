@@ -1,13 +1,15 @@
 //! Backups of a running cluster, and their restore into a new cluster.
 //!
 //! A backup is one file with a snapshot of every partition. Each snapshot is linearizable, so the backup contains
-//! every write that was acknowledged before it started. Different partitions are from different moments.
+//! every write that was acknowledged before it started. If it can, a backup takes all snapshots at one moment.
 
 mod checking;
 mod client;
+mod consistency;
 mod copying;
 mod file;
 mod job;
+mod moment;
 mod partial;
 #[cfg(feature = "metrics")]
 pub(crate) mod remote;
@@ -21,6 +23,7 @@ mod writing;
 
 pub use crate::job_status::{JobKind, JobStatus};
 pub(crate) use client::ClusterClient;
+pub use consistency::Consistency;
 pub(crate) use job::{Job, Jobs};
 pub(crate) use partial::{Earlier, write_file};
 pub(crate) use restore::{cancel_restore, restore};
@@ -51,6 +54,8 @@ pub struct Backup {
     pub bytes: u64,
     /// The number of partitions whose snapshot has agreed with a second replica.
     pub checked_partitions: usize,
+    /// Whether all partitions are from one moment, and otherwise why not.
+    pub consistency: Consistency,
 }
 
 /// Why a backup or a restore has failed.
@@ -89,6 +94,13 @@ impl Backup {
     #[must_use]
     pub const fn is_checked(&self) -> bool {
         self.checked_partitions == self.partitions
+    }
+
+    /// Returns whether the backup has the data that the whole cluster had at one moment. Otherwise, it may have a write
+    /// but lack an earlier write to another partition, and [`consistency`](Backup::consistency) has the reason.
+    #[must_use]
+    pub const fn is_from_one_moment(&self) -> bool {
+        matches!(self.consistency, Consistency::OneMoment)
     }
 
     /// Reads a whole backup, and verifies its checksums. This needs no cluster, and blocks.

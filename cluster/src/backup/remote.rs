@@ -3,7 +3,7 @@
 
 use super::file::{Contents, Cursor, Header, Part, Window};
 use super::restore::{Archive, restore_archive};
-use super::{Backup, BackupError, ClusterClient, Job, writing};
+use super::{Backup, BackupError, ClusterClient, Consistency, Job, writing};
 use crate::codec::{Tagged, decode, encode};
 use crate::controller::Splitter;
 use crate::local::Storage;
@@ -48,6 +48,8 @@ pub(super) struct Index {
 #[serde(default)]
 struct IndexFields {
     generation: u64,
+    /// The code of the [`Consistency`].
+    consistency: usize,
 }
 
 struct RemoteFile(Arc<Task>);
@@ -101,13 +103,14 @@ impl Index {
             length: contents.length,
             application_version: backup.map_or(0, |backup| backup.application_version),
             checked_partitions: backup.map_or(0, |backup| backup.checked_partitions),
-            tagged: Tagged(IndexFields { generation: contents.generation }),
+            tagged: Tagged(IndexFields { generation: contents.generation, consistency: contents.consistency.code() }),
         }
     }
 
     fn contents(&self) -> Result<Contents, BackupError> {
         let mut contents = Contents::new(Header { is_interleaved: self.is_interleaved, ..self.header });
         contents.generation = self.tagged.0.generation;
+        contents.consistency = Consistency::from_code(self.tagged.0.consistency);
 
         for part in &self.parts {
             contents.add_part(part.clone(), self.length)?;

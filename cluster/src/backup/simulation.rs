@@ -1,7 +1,7 @@
 //! Writes and reads backups without files, for the simulator's checks.
 
 use super::file::{Contents, Header, Reader, Writer};
-use super::{Backup, BackupError, ClusterClient, Job, Output, writing};
+use super::{Backup, BackupError, ClusterClient, Consistency, Job, Output, writing};
 use crate::range::KeyRange;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -23,7 +23,7 @@ pub fn pack_backup(
         }
         writer.end_range(0, false)?;
     }
-    writer.finish(0, 0)?;
+    writer.finish(0, 0, Consistency::Unrecorded)?;
     Ok(bytes)
 }
 

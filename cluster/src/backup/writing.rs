@@ -2,8 +2,9 @@
 
 use super::copying::Copier;
 use super::file::{Contents, Header, Reader, Writer};
+use super::moment::Moment;
 use super::slots::CANDIDATES_MAX;
-use super::{Backup, BackupError, Blocking, ClusterClient, Input, Job, Output};
+use super::{Backup, BackupError, Blocking, ClusterClient, Consistency, Input, Job, Output};
 use crate::local::Storage;
 use crate::range::{Descriptor, Direction, KeyRange};
 use crate::router::GroupClient;
@@ -59,22 +60,37 @@ pub(super) async fn complete(
         job.tally().complete(part.bytes);
     }
 
-    // A file of version 1 lacks only its last keys, which are then copied from left to right.
+    let is_resumed = !contents.parts.is_empty();
     let is_interleaved = contents.header.is_interleaved;
-    let mut gaps = contents.gaps();
-    gaps.reverse();
-    let ranges =
-        std::iter::from_fn(|| if is_interleaved { take_range(&cluster.groups, &mut gaps) } else { gaps.pop() });
+    let gaps = contents.gaps();
 
     let writer = Blocking::new(Writer::new(output, contents));
-    let copier = Copier::new(cluster, job, &writer);
-    stream::iter(ranges.map(Ok)).try_for_each_concurrent(CANDIDATES_MAX, |range| copier.copy_range(range)).await?;
+    let moment = Moment::new(cluster);
+    let copier = Copier::new(cluster, job, &writer, &moment);
+
+    let copy = async {
+        let captured = if is_resumed { Err(Consistency::Resumed) } else { moment.capture().await };
+
+        // A file of version 1 lacks only its last keys, which are then copied from left to right.
+        let follows_routes = captured.is_err() && is_interleaved;
+        let mut gaps = captured.inspect_err(|reason| moment.give_up(*reason)).unwrap_or(gaps);
+        gaps.reverse();
+
+        let next = || if follows_routes { take_range(&cluster.groups, &mut gaps) } else { gaps.pop() };
+        let ranges = stream::iter(std::iter::from_fn(next).map(Ok));
+        ranges.try_for_each_concurrent(CANDIDATES_MAX, |range| copier.copy_range(range)).await
+    };
+    moment.keep_during(copy).await?;
 
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
     let version = cluster.catalog.manifest().map_or(0, |manifest| manifest.versions.application);
     let generation = highest_generation(&cluster.groups);
-    let backup = writer.run(&cluster.context, move |writer| writer.finish(version, generation)).await?;
+    let consistency = moment.consistency();
+    let backup = writer.run(&cluster.context, move |writer| writer.finish(version, generation, consistency)).await?;
 
+    if !backup.is_from_one_moment() {
+        tracing::warn!("the backup is {consistency}");
+    }
     if !backup.is_checked() {
         let unchecked = backup.partitions - backup.checked_partitions;
         tracing::warn!(unchecked, "some partitions of the backup were not checked against a second replica");
@@ -91,7 +107,7 @@ fn highest_generation(groups: &GroupClient) -> u64 {
 }
 
 /// Takes the keys of one partition from the last gap. An outdated route only costs concurrency, or adds a boundary.
-fn take_range(groups: &GroupClient, gaps: &mut Vec<KeyRange>) -> Option<KeyRange> {
+pub(super) fn take_range(groups: &GroupClient, gaps: &mut Vec<KeyRange>) -> Option<KeyRange> {
     let gap = gaps.pop()?;
     let end = groups.routes().descriptor_of(&gap.start).and_then(|partition| partition.range.end.clone());
     let Some(rest) = end.and_then(|end| gap.after_boundary(end, Direction::Forward)) else { return Some(gap) };

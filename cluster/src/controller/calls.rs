@@ -8,7 +8,7 @@ use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
 use super::recovering::Participant;
 use super::survey::NodeReporter;
-use super::{command_rules, merging, mismatches, presync, survey};
+use super::{command_rules, merging, mismatches, moments, presync, survey};
 use crate::codec::{Tagged, encode, starts_with_variant};
 use crate::context::NodeContext;
 use crate::erased::concurrent;
@@ -146,6 +146,7 @@ impl CallServer {
                     call.reply(reply);
                 }
             }
+            Message::Moment(request) => moments::serve(&self.groups, &self.storage, request, call).await,
             Message::Ping => call.reply(Bytes::new()),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
@@ -211,6 +212,7 @@ impl ClusterCalls {
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
             Message::Import(..) | Message::Compact(_) | Message::Trails(_) | Message::Rules(_) => return None,
+            Message::Moment(_) => return None,
         })
     }
 }

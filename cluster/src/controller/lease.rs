@@ -10,7 +10,7 @@ use futures_util::future::join;
 use raftyard_node::NodeId;
 use std::collections::BTreeSet;
 
-const RENEWALS_PER_TIMEOUT: u32 = 4;
+pub(crate) const RENEWALS_PER_TIMEOUT: u32 = 4;
 
 /// Dropping this value ends the lease.
 pub(crate) struct Lease<'a> {

@@ -20,7 +20,7 @@ use crate::reconcile::Mismatch;
 use crate::recovery::{ReplicaReport, Source};
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
-use crate::vitals::{NodeCondition, Verdicts, Vitals};
+use crate::vitals::{NodeCondition, Space, Verdicts, Vitals};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
@@ -83,6 +83,7 @@ pub(crate) enum Message {
     Trails(Tagged<Excerpts>),
     /// Asks a node without a catalog whether it supports checked commands. The reply is a tagged [`RulesReply`].
     Rules(Tagged<RulesCall>),
+    Moment(MomentCall),
 }
 
 impl Message {
@@ -109,6 +110,7 @@ impl Message {
                 | Message::Led { .. }
                 | Message::Brief
                 | Message::Trails(_)
+                | Message::Moment(MomentCall::Pause(_) | MomentCall::Resume(_) | MomentCall::Inspect(_))
                 | Message::Integrity(IntegrityCall::List { .. })
         )
     }
@@ -383,6 +385,26 @@ pub(super) struct RulesReply {
     /// Whether the node has stored that all commands in the range are checked.
     pub(super) is_checked: bool,
     pub(super) has_partitions: bool,
+}
+
+/// A call of a backup from one moment. Unless a variant names its reply, the reply is empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum MomentCall {
+    /// Pauses the receiver's commands for the backup with this nonce. The pause expires on the receiver's clock.
+    Pause(u64),
+    Resume(u64),
+    /// Keeps these captures open. The reply is a tagged [`StoreReport`].
+    Keep(Vec<u64>),
+    Close(Vec<u64>),
+    /// The reply is the `Option<Mark>` of a capture's snapshot, which is `None` unless that snapshot is open.
+    Inspect(u64),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StoreReport {
+    pub(crate) has_cheap_snapshots: bool,
+    pub(crate) space: Option<Space>,
 }
 
 /// A step in sending the snapshot of an import to a member. Every call is harmless to repeat.

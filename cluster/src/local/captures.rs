@@ -1,8 +1,10 @@
 //! The views of partitions that backups and comparisons are reading from this node.
 
 use super::{Local, Symptom};
+use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Content, Phase, Record, Reply, capture_id};
+use crate::quarantine::Mark;
 use crate::range::KeyRange;
 use crate::store::error::StoreErrorKind;
 use bytes::Bytes;
@@ -16,6 +18,9 @@ use xxhash_rust::xxh3::Xxh3;
 /// Maximum numbers of open snapshots and checksums. Another view replaces the view that was used least recently.
 const SNAPSHOTS_MAX: usize = 16;
 const CHECKSUMS_MAX: usize = 256;
+/// The limit for a store with cheap snapshots. A backup from one moment has a snapshot of every partition open, and
+/// briefly several.
+const CHEAP_SNAPSHOTS_MAX: usize = 1 << 17;
 /// The numbers of replies and of closed views that the node remembers.
 const REMEMBERED_MAX: usize = 64;
 /// The number of steps of a checksum that one call of [`Captures::hash`] runs. The pacer pauses only between calls, so
@@ -57,8 +62,10 @@ pub(crate) struct Captures(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The capture that was used last is at the end.
-    open: Vec<Capture>,
+    snapshots: OrderedMap<u64, Capture>,
+    checksums: OrderedMap<u64, Capture>,
+    /// How often a view was opened or read.
+    uses: u64,
     last_id: u64,
     /// The replies to the latest requests that have taken a view, with the nonces of those requests.
     replies: VecDeque<(u64, Reply)>,
@@ -71,6 +78,9 @@ struct Capture {
     record: Arc<Record>,
     content: Content,
     view: io::Result<View>,
+    /// The replica's mark when the view was taken, or its quarantine since then. The view may outlive a repair.
+    mark: Mark,
+    last_use: u64,
     is_recently_used: bool,
 }
 
@@ -135,7 +145,10 @@ impl Captures {
             local.note_store_error(&record.descriptor, error, None);
         }
         drop(self.take(id));
-        self.keep(Capture { id, record: Arc::clone(record), content, view, is_recently_used: true });
+
+        let mark = local.mark_of(record);
+        let record = Arc::clone(record);
+        self.keep(local, Capture { id, record, content, view, mark, last_use: 0, is_recently_used: true });
     }
 
     /// Returns the next chunk of a snapshot, or `None` after the last chunk. This blocks.
@@ -150,12 +163,12 @@ impl Captures {
         };
         let chunk =
             local.catch_panic(|_| local.monitor.time_chunk(|| chunks.read(number, bytes_max))).inspect_err(note)?;
-        if local.is_quarantined(&capture.record) {
+        if capture.mark.is_quarantined() || local.is_quarantined(&capture.record) {
             return Err(io::Error::other(format!("the replica on node {} is quarantined", local.own)));
         }
 
         if chunk.is_some() {
-            self.keep(Capture { view: Ok(View::Snapshot(chunks)), ..capture });
+            self.keep(local, Capture { view: Ok(View::Snapshot(chunks)), ..capture });
         }
         Ok(chunk)
     }
@@ -184,14 +197,28 @@ impl Captures {
             }
         }
 
-        self.keep(Capture { view: Ok(view), ..capture });
+        self.keep(local, Capture { view: Ok(view), ..capture });
         None
     }
 
     /// Notes that the reader still needs a view.
     pub(crate) fn renew(&self, id: u64) {
-        if let Some(capture) = lock(&self.0).open.iter_mut().find(|capture| capture.id == id) {
+        if let Some(capture) = lock(&self.0).tables().into_iter().find_map(|open| open.get_mut(&id)) {
             capture.is_recently_used = true;
+        }
+    }
+
+    /// Returns the mark of a snapshot's data, if the snapshot is open and is not being read.
+    pub(crate) fn mark_of(&self, id: u64) -> Option<Mark> {
+        lock(&self.0).snapshots.get(&id).filter(|capture| capture.view.is_ok()).map(|capture| capture.mark.clone())
+    }
+
+    /// Quarantines the open snapshots of a range together with its replica.
+    pub(super) fn note_quarantine(&self, range: &KeyRange, mark: &Mark) {
+        for capture in lock(&self.0).snapshots.values_mut() {
+            if capture.record.descriptor.range.overlaps(range) {
+                capture.mark = mark.clone();
+            }
         }
     }
 
@@ -202,35 +229,56 @@ impl Captures {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        lock(&self.0).open.is_empty()
+        lock(&self.0).tables().iter().all(|open| open.is_empty())
     }
 
     /// Closes the views that were not used since the last call. This may block.
     pub(crate) fn close_abandoned(&self) {
-        let is_abandoned = |capture: &mut Capture| !std::mem::take(&mut capture.is_recently_used);
-        let closed: Vec<_> = lock(&self.0).open.extract_if(.., is_abandoned).collect();
+        let mut state = lock(&self.0);
+        let mut closed = Vec::new();
+
+        for open in state.tables() {
+            let abandoned =
+                |capture: &mut Capture| (!std::mem::take(&mut capture.is_recently_used)).then_some(capture.id);
+            let ids: Vec<u64> = open.values_mut().filter_map(abandoned).collect();
+            closed.extend(ids.iter().map(|id| open.remove(id)));
+        }
+
+        drop(state);
         drop(closed);
     }
 
     fn take(&self, id: u64) -> Option<Capture> {
-        lock(&self.0).open.extract_if(.., |capture| capture.id == id).next()
+        lock(&self.0).tables().into_iter().find_map(|open| open.remove(&id))
     }
 
-    fn keep(&self, capture: Capture) {
-        let content = capture.content;
-        let limit = if content == Content::Snapshot { SNAPSHOTS_MAX } else { CHECKSUMS_MAX };
+    fn keep(&self, local: &Local, capture: Capture) {
+        let snapshots_max = if local.store.has_cheap_snapshots() { CHEAP_SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
 
         let mut state = lock(&self.0);
         if state.closed.contains(&capture.id) {
             return;
         }
 
-        let is_full = state.open.iter().filter(|other| other.content == content).count() >= limit;
-        let evicted = state.open.extract_if(.., |other| is_full && other.content == content).next();
-        state.open.push(Capture { is_recently_used: true, ..capture });
+        state.uses += 1;
+        let capture = Capture { last_use: state.uses, is_recently_used: true, ..capture };
+        let (open, limit) = match capture.content {
+            Content::Snapshot => (&mut state.snapshots, snapshots_max),
+            Content::Checksum => (&mut state.checksums, CHECKSUMS_MAX),
+        };
+
+        let oldest = || open.values().min_by_key(|other| other.last_use).map(|other| other.id);
+        let evicted = (open.len() >= limit).then(oldest).flatten().and_then(|id| open.remove(&id));
+        let replaced = open.insert(capture.id, capture);
 
         drop(state);
-        drop(evicted);
+        drop((evicted, replaced));
+    }
+}
+
+impl State {
+    const fn tables(&mut self) -> [&mut OrderedMap<u64, Capture>; 2] {
+        [&mut self.snapshots, &mut self.checksums]
     }
 }
 

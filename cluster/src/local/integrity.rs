@@ -266,6 +266,10 @@ impl Local {
             return;
         }
 
+        if new.is_quarantined() {
+            self.captures.note_quarantine(range, &new);
+        }
+
         let partitions: Vec<GroupId> = self.table().overlapping(range).collect();
         for group in &partitions {
             self.activities().wake(*group);

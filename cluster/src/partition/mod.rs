@@ -33,6 +33,8 @@ pub(crate) const INITIAL_POSITION: LogPosition = LogPosition { index: LogIndex(1
 pub(crate) const KEY_BYTES_MAX: usize = 4096;
 /// The number of the variant [`Command::WriteUnique`].
 const WRITE_UNIQUE: u8 = 14;
+/// The number of the variant [`Command::DeleteRange`].
+const DELETE_RANGE: u8 = 16;
 /// The number of the variant [`Command::Apply`].
 const APPLY: u8 = 20;
 /// Maximum size of an encoded `Option<Token>`.
@@ -237,6 +239,10 @@ pub(crate) enum Query {
     ExportRange(KeyRange),
     /// Asks whether the replica has failed on the command at this index. This needs format 4.
     HasFailed(LogIndex),
+    /// Asks for the applied index of the partition that serves `key`.
+    Position {
+        key: Bytes,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -274,6 +280,8 @@ pub(crate) enum Reply {
     /// A different command with the request's id has been applied. This attempt has had no effect.
     IdReused,
     HasFailed(bool),
+    /// The record, and the index of the last entry that the replica has applied.
+    Position(Arc<Record>, LogIndex),
     /// The store has failed on a query, with this text. Only [`Reply::encode`] can encode this variant, which must
     /// remain the last one.
     #[serde(skip)]
@@ -328,6 +336,11 @@ impl Command {
     /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
         [APPLY, 0, 8, 9, WRITE_UNIQUE, 15].into_iter().any(|number| starts_with_variant(bytes, number))
+    }
+
+    /// Whether these bytes encode a command that a node holds back while a backup starts.
+    pub(crate) fn may_wait_for_backup(bytes: &[u8]) -> bool {
+        Command::is_write(bytes) || starts_with_variant(bytes, DELETE_RANGE)
     }
 }
 
@@ -568,6 +581,15 @@ mod tests {
         let token = Token::Id { id: [0; 16], fence: Fence::default(), bytes_max: 1 };
         let unique = Command::WriteUnique { key: Bytes::new(), data: Bytes::new(), token };
         assert!([unique, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
+    }
+
+    #[test]
+    fn a_deletion_waits_for_a_backup_and_a_capture_does_not() {
+        let token = Token::Id { id: [0; 16], fence: Fence::default(), bytes_max: 1 };
+        let deletion = Command::DeleteRange { range: KeyRange::default(), token };
+        let capture = Command::Capture { range: KeyRange::default(), content: Content::Snapshot, nonce: 0 };
+
+        assert_eq!([deletion, capture].map(|command| Command::may_wait_for_backup(&encode(&command))), [true, false]);
     }
 
     /// Checks the encodings of all variants that can express the command.

@@ -2,12 +2,14 @@
 
 use super::Router;
 use super::time_limit::AttemptLimit;
+use crate::partition::Command;
 use crate::problem::Problem;
 use bytes::Bytes;
 use futures_util::future::{Either, TryFutureExt};
 use raftyard_node::errors::{
     Cause, ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable,
 };
+use raftyard_node::service::Deadline;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +49,7 @@ impl Router {
         }
     }
 
-    /// Sends a command now. The future keeps only what it needs for the result.
+    /// Sends a command now, unless a backup has paused the writes. The future keeps only what it needs for the result.
     pub(super) fn attempt_proposal(
         &self,
         group: GroupId,
@@ -55,14 +57,30 @@ impl Router {
         command: Bytes,
         limit: AttemptLimit,
     ) -> impl Future<Output = Result<Bytes, Miss>> {
-        let handle = self.node.group(group).until(limit.deadline);
+        let result = if self.pause.is_on() && Command::may_wait_for_backup(&command) {
+            Either::Right(self.propose_after_pause(group, node, command, limit.deadline))
+        } else {
+            let sent = self.send_proposal(group, node, command, limit.deadline);
+            Either::Left(sent.map_err(|error| self.proposal_missed(error)))
+        };
+        self.within(limit, node, MissKind::Unknown, result)
+    }
+
+    #[inline(always)]
+    pub(super) fn send_proposal(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        command: Bytes,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Bytes, ForwardError<ProposeError>>> + Unpin + use<> {
+        let handle = self.node.group(group).until(deadline);
         let sent = if node == self.local.node_id() {
             Either::Left(handle.propose(command).map_err(move |error| ForwardError::Failed { node, error }))
         } else {
             Either::Right(handle.propose_on(node, command))
         };
-        let result = sent.map_ok(|applied| applied.response).map_err(|error| self.proposal_missed(error));
-        self.within(limit, node, MissKind::Unknown, result)
+        sent.map_ok(|applied| applied.response)
     }
 
     /// Sends a query now.
@@ -106,7 +124,7 @@ impl Router {
         }
     }
 
-    fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {
+    pub(super) fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {
         self.doubt_target(&error);
         let kind = match error {
             ForwardError::NoReply(NoReply::TooLarge { .. }) => MissKind::ResponseTooLarge,

@@ -8,6 +8,7 @@ mod membership;
 mod network;
 mod once;
 mod patience;
+mod pause;
 mod queries;
 mod ranges;
 mod reach;
@@ -45,6 +46,7 @@ use bytes::Bytes;
 use clients::Clients;
 use failures::Failures;
 use patience::Patience;
+use pause::WritePause;
 use raftyard_node::Node;
 use raftyard_node::errors::Cause;
 use request_ids::KnownEpochs;
@@ -68,6 +70,7 @@ pub(crate) struct Router {
     /// times `proposal_timeout`.
     attempt_timeout: Duration,
     patience: Patience,
+    pause: WritePause,
     waiting: WaitingRequests,
     epochs: KnownEpochs,
     failures: Box<Failures>,
@@ -97,6 +100,7 @@ impl Router {
             buffers: Buffers::default(),
             attempt_timeout: proposal_timeout * 3 / 2,
             patience: Patience::default(),
+            pause: WritePause::default(),
             waiting: WaitingRequests::default(),
             epochs: KnownEpochs::default(),
             failures: Box::default(),

@@ -104,6 +104,16 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// Captures your data in `range` at this moment. Later writes must not affect the snapshot.
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>>;
 
+    /// Returns whether a [`snapshot`](PartitionStore::snapshot) takes only microseconds and copies no data until it is
+    /// read, like an iterator of an LSM tree. A backup then keeps a snapshot of every partition open until it has
+    /// copied that partition, and is [from one moment](crate::Consistency::OneMoment). Also implement
+    /// [`space`](PartitionStore::space), so that the backup closes these snapshots if they fill the disk.
+    ///
+    /// This method must not block. The default returns false, and a backup then opens only a few snapshots at a time.
+    fn has_cheap_snapshots(&self) -> bool {
+        false
+    }
+
     /// Starts to receive a snapshot of `range`.
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>>;
 

@@ -175,6 +175,10 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
         self.store.snapshot(range)
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.store.has_cheap_snapshots()
+    }
+
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         let (sink, journal) = (self.store.restore(range)?, self.journal.clone());
         Ok(Box::new(Sink { sink, journal, range: range.clone(), data: Vec::new() }))

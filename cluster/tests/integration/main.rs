@@ -23,6 +23,7 @@ mod jobs;
 mod large_values;
 mod lost_majority;
 mod lost_stores;
+mod moments;
 mod names;
 mod nodes;
 mod observed;

@@ -21,7 +21,7 @@ fn sequential() -> (Vec<u8>, Backup) {
         }
     }
 
-    let backup = writer.finish(3, 0).unwrap();
+    let backup = writer.finish(3, 0, Consistency::Unrecorded).unwrap();
     (writer.output, backup)
 }
 
@@ -39,7 +39,7 @@ fn interleaved() -> Vec<u8> {
         writer.end_range(slot, true).unwrap();
     }
 
-    writer.finish(3, 0).unwrap();
+    writer.finish(3, 0, Consistency::Unrecorded).unwrap();
     writer.output
 }
 
@@ -101,7 +101,7 @@ fn a_backup_can_be_continued_after_any_truncation() {
             }
         }
 
-        assert!(writer.finish(3, 0).unwrap().is_checked());
+        assert!(writer.finish(3, 0, Consistency::Unrecorded).unwrap().is_checked());
         assert_eq!(read_all(&writer.output).unwrap().1, [b"one", b"two"]);
     }
 }
@@ -116,5 +116,25 @@ fn overlapping_and_missing_ranges_are_rejected() {
         writer.begin_range(0, &range).unwrap();
         writer.end_range(0, false).unwrap_err();
     }
-    writer.finish(0, 0).unwrap_err();
+    writer.finish(0, 0, Consistency::Unrecorded).unwrap_err();
+}
+
+#[test]
+fn the_trailer_has_the_consistency_after_the_numbers_of_earlier_releases() {
+    let trailer_of = |consistency| {
+        let mut writer = new_writer(true);
+        writer.begin_range(0, &KeyRange::default()).unwrap();
+        writer.end_range(0, true).unwrap();
+
+        let start = writer.output.len() + PREFIX_BYTES;
+        writer.finish(3, 0, consistency).unwrap();
+        assert_eq!(read_all(&writer.output).unwrap().0.consistency, consistency);
+        writer.output[start..writer.output.len() - CHECKSUM_BYTES].to_vec()
+    };
+
+    assert_eq!(trailer_of(Consistency::Unrecorded), [1, 3, 1]);
+    assert_eq!(trailer_of(Consistency::OneMoment), [1, 3, 1, 0, 1]);
+    assert_eq!(trailer_of(Consistency::Resumed), [1, 3, 1, 0, 8]);
+    assert_eq!(decode_extended::<u64, usize>(&trailer_of(Consistency::OneMoment)).unwrap(), (3, Some(1)));
+    assert_eq!(Consistency::from_code(100), Consistency::Unrecorded);
 }

@@ -18,6 +18,14 @@ use raftyard_node::{Member, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The log index at which a partition's replicas have taken their views. The views expire unless they get a lease.
+#[derive(Clone)]
+pub(crate) struct Cut {
+    pub(crate) record: Arc<Record>,
+    pub(crate) index: LogIndex,
+    duration: Duration,
+}
+
 /// The views of a partition's replicas. Dropping this value closes them.
 pub(crate) struct Capture<'a> {
     groups: &'a GroupClient,
@@ -28,19 +36,21 @@ pub(crate) struct Capture<'a> {
     duration: Duration,
     /// The time that a replica gets for a few steps of hashing. The number of steps has no limit.
     pub(super) step_timeout: Duration,
+    /// Whether the views have waited since the start of a backup. They may have outlived their replicas, or the reverse.
+    pub(crate) is_of_moment: bool,
 }
 
-impl<'a> Capture<'a> {
+impl Cut {
     /// Captures the keys that the first partition of `range` has in that range. The cluster must have format 3. A store
     /// may need long for the view of a large partition, so its timeout is extended while the catalog shows
     /// that a majority works.
     pub(crate) async fn take(
         catalog: Option<&CatalogClient>,
-        groups: &'a GroupClient,
+        groups: &GroupClient,
         range: &KeyRange,
         content: Content,
         timeout: Duration,
-    ) -> Result<Capture<'a>, RequestError> {
+    ) -> Result<Cut, RequestError> {
         let context = groups.context();
         let started = context.now();
         let command = encode(&Command::Capture { range: range.clone(), content, nonce: context.environment().nonce() });
@@ -58,9 +68,36 @@ impl<'a> Capture<'a> {
         };
         let Reply::Captured(record, index) = reply else { return Err(unexpected(&reply)) };
 
-        let duration = context.now().saturating_sub(started);
-        let lease = Lease::of_views(groups.network(), record.members.nodes(), capture_id(record.group(), index));
-        Ok(Capture { groups, record, index, lease, duration, step_timeout: context.request_timeout() })
+        Ok(Cut { record, index, duration: context.now().saturating_sub(started) })
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        capture_id(self.record.group(), self.index)
+    }
+}
+
+impl<'a> Capture<'a> {
+    /// Takes a [cut](Cut::take), and leases its views.
+    pub(crate) async fn take(
+        catalog: Option<&CatalogClient>,
+        groups: &'a GroupClient,
+        range: &KeyRange,
+        content: Content,
+        timeout: Duration,
+    ) -> Result<Capture<'a>, RequestError> {
+        Ok(Capture::new(groups, Cut::take(catalog, groups, range, content, timeout).await?))
+    }
+
+    pub(crate) fn of_moment(groups: &'a GroupClient, cut: Cut) -> Capture<'a> {
+        Capture { is_of_moment: true, ..Capture::new(groups, cut) }
+    }
+
+    fn new(groups: &'a GroupClient, cut: Cut) -> Capture<'a> {
+        let lease = Lease::of_views(groups.network(), cut.record.members.nodes(), cut.id());
+        let step_timeout = groups.context().request_timeout();
+
+        let Cut { record, index, duration } = cut;
+        Capture { groups, record, index, lease, duration, step_timeout, is_of_moment: false }
     }
 
     pub(crate) fn id(&self) -> u64 {

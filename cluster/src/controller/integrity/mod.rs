@@ -18,8 +18,8 @@ mod verification;
 mod verifier;
 
 pub(super) use calls::list_doubts;
-pub(crate) use capture::Capture;
 pub(super) use capture::catch_up;
+pub(crate) use capture::{Capture, Cut};
 pub(super) use investigating::Investigator;
 pub(crate) use observations::explain_stop;
 pub(super) use repairing::Report;
