@@ -10,6 +10,7 @@ use futures_lite::FutureExt;
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Backup, BackupError, Cluster, ClusterStatus, OperationError, Rejection};
+use raftyard_testkit::Rng;
 use std::io::{self, Cursor, Write};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,6 +19,7 @@ use std::time::Duration;
 /// A restore delays the storm by at most this time, and is observed at this interval meanwhile.
 const DELAY_MAX: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(2);
+const BACK_TO_BACK_WRITES_MAX: u64 = 16;
 const RESTORED_GENERATION_MIN: u64 = 1 << 63;
 
 /// A backup that any node may continue.
@@ -125,6 +127,14 @@ impl Task {
         };
         self.shared.borrow_mut().partial_backup = Some(PartialBackup { upload: upload.clone(), reads: reads.clone() });
 
+        // The other clients rarely write twice while the partitions are captured.
+        let mut writer = Task {
+            cluster: Rc::clone(&self.cluster),
+            shared: Rc::clone(&self.shared),
+            clock: Arc::clone(&self.clock),
+            rng: Rng::new(self.rng.next_u64()),
+        };
+
         let job = self.cluster.jobs().pop().expect("a job is listed from its call");
         let cancel = async {
             if self.rng.chance(15) && self.pause(100, 50_000).await {
@@ -133,7 +143,7 @@ impl Task {
             std::future::pending().await
         };
 
-        match backup.or(cancel).await {
+        match backup.or(cancel).or(writer.write_back_to_back()).await {
             Ok(backup) => {
                 self.record(class, format!("{backup:?}"));
                 self.check_backup(&backup, &upload, reads);
@@ -142,6 +152,14 @@ impl Task {
             Err(error) => return Err(error),
         }
         Ok(())
+    }
+
+    async fn write_back_to_back<T>(&mut self) -> T {
+        for _ in 0..self.rng.below(BACK_TO_BACK_WRITES_MAX) {
+            let key = self.any_key();
+            self.request(key, true).await;
+        }
+        std::future::pending().await
     }
 
     /// A backup must look like a linearizable read of every key.
@@ -154,7 +172,20 @@ impl Task {
             let value = restored.pairs().remove(&[read.key][..]).unwrap_or_default();
             self.shared.borrow_mut().history.finish(read, &value)
         });
+        let checked = checked.and_then(|()| self.check_moment(backup, &restored));
         self.check(unpacked.and(checked).map_err(|problem| format!("a backup is wrong: {problem}")));
+    }
+
+    fn check_moment(&self, backup: &Backup, restored: &MemoryStore) -> Result<(), String> {
+        if !backup.is_from_one_moment() {
+            self.record("backup from several moments", backup.consistency.to_string());
+            return Ok(());
+        }
+        self.record("backup from one moment", String::new());
+
+        let mut pairs = restored.pairs();
+        let values = (1..=KEYS).map(|key| (key, pairs.remove(&[key][..]).unwrap_or_default())).collect();
+        self.shared.borrow().history.check_moment(&values)
     }
 
     /// Returns whether the restore is complete.

@@ -190,6 +190,10 @@ impl PartitionStore for FlawedStore {
         self.0.commits_partitions_separately()
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.0.has_cheap_snapshots()
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         let snapshot = self.0.snapshot(range)?;
 

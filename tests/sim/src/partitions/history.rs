@@ -15,12 +15,16 @@ pub(super) struct History {
     writes: u16,
     /// The longest value that any client has seen of each key.
     seen: BTreeMap<u8, Bytes>,
+    /// The values that no client has written.
+    preloaded: BTreeMap<u8, Bytes>,
     /// The writes that must never be applied.
     rejected: BTreeSet<Bytes>,
     /// The keys whose silent flaw counts as correct, because no sound copy is left.
     accepted_flaws: BTreeSet<u8>,
     /// How often a recovery has taken back writes of each key.
     losses: BTreeMap<u8, u32>,
+    /// For each write, the lengths of the longest values that had been seen when the write started.
+    seen_before: BTreeMap<Bytes, Vec<(u8, usize)>>,
 }
 
 /// A request in flight.
@@ -36,6 +40,7 @@ pub(super) struct Started {
 impl History {
     /// Records a value that a key has before the clients start.
     pub(super) fn preload(&mut self, key: u8, value: Bytes) {
+        self.preloaded.insert(key, value.clone());
         self.seen.insert(key, value);
     }
 
@@ -61,6 +66,10 @@ impl History {
     pub(super) fn start(&mut self, key: u8, is_write: bool) -> Started {
         self.writes += u16::from(is_write);
         let write = is_write.then(|| Bytes::copy_from_slice(&self.writes.to_le_bytes()));
+        if let Some(write) = &write {
+            self.seen_before.insert(write.clone(), self.seen.iter().map(|(key, seen)| (*key, seen.len())).collect());
+        }
+
         Started { key, floor: self.seen.get(&key).map_or(0, Bytes::len), losses: self.losses.get(&key).copied(), write }
     }
 
@@ -93,6 +102,23 @@ impl History {
         }
         if value.len() > seen.len() {
             seen.clone_from(value);
+        }
+        Ok(())
+    }
+
+    /// Checks that values from one moment contain everything that a client had seen before any of their writes started.
+    pub(super) fn check_moment(&self, values: &BTreeMap<u8, Bytes>) -> Result<(), String> {
+        for (written, value) in values {
+            // A write starts with all that was seen before the earlier writes, so each key's newest write is enough.
+            let own =
+                value.strip_prefix(&self.preloaded.get(written).cloned().unwrap_or_default()[..]).unwrap_or(value);
+            let newest = own.rchunks_exact(WRITE_BYTES).max_by_key(|write| [write[1], write[0]]);
+            let Some(seen) = newest.and_then(|write| self.seen_before.get(write)) else { continue };
+
+            let is_missing = |(key, length): &&(u8, usize)| values.get(key).is_some_and(|value| value.len() < *length);
+            if let Some((key, _)) = seen.iter().find(is_missing) {
+                return Err(format!("key {written} has the write {newest:?}, but key {key} lacks an earlier write"));
+            }
         }
         Ok(())
     }

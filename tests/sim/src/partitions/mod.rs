@@ -130,6 +130,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "restore interrupted",
     "restore cancelled",
     "crash during an import",
+    "backup from one moment",
+    "backup from several moments",
     "backup resumed",
     "backup cancelled",
     "partition verified",

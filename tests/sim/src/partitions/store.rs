@@ -385,6 +385,10 @@ impl PartitionStore for StoreDisk {
         self.lock().commits_separately
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        true
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         pause(Point::InSnapshot)?;
         self.fail_if_due(Call::Snapshot)?;

@@ -247,6 +247,10 @@ impl PartitionStore for TimedStore {
         self.timing.report(StoreEvent::Partition(event.clone()));
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.store.has_cheap_snapshots()
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         let speeds = self.timing.speeds;
         prolong_next_pause(self.time_for(speeds.snapshot, range));
