@@ -22,6 +22,17 @@ type BackupReport struct {
 	Identity uint64
 	// ApplicationVersion is the lowest "application_version" with which a cluster can restore the backup.
 	ApplicationVersion uint64
+	// FromOneMoment reports that the backup has the data that the whole cluster had at one moment.
+	FromOneMoment bool
+	// Consistency is the same as a text, with the reason if the backup is not from one moment.
+	Consistency string
+}
+
+// A CheapSnapshotter is a [PartitionStore] that can take part in a backup from one moment.
+type CheapSnapshotter interface {
+	// HasCheapSnapshots reports that Snapshot takes only microseconds and copies no data. A backup then keeps a snapshot
+	// of every partition open until it has copied that partition.
+	HasCheapSnapshots() bool
 }
 
 var asBackupReport = resultsAs(func(r *C.raftyard_result) BackupReport { return goBackupReport(r.backup) })
@@ -141,5 +152,7 @@ func goBackupReport(b *C.raftyard_backup_info) BackupReport {
 		Checked:            bool(b.is_checked),
 		Identity:           uint64(b.identity),
 		ApplicationVersion: uint64(b.application_version),
+		FromOneMoment:      bool(b.is_from_one_moment),
+		Consistency:        C.GoString(b.consistency),
 	}
 }

@@ -30,8 +30,14 @@ func OpenCluster(config Config, store PartitionStore) (*Cluster, error) {
 	if store == nil {
 		return nil, invalid("the store is nil; pass a PartitionStore")
 	}
+
+	flags := config.flags()
+	if snapshotter, ok := store.(CheapSnapshotter); ok && snapshotter.HasCheapSnapshots() {
+		flags |= C.RAFTYARD_CHEAP_SNAPSHOTS
+	}
+
 	open := func(o *C.raftyard_options, state C.uintptr_t, n **C.raftyard_node) C.raftyard_code {
-		return C.bridge_open_cluster(o, config.flags(), state, n)
+		return C.bridge_open_cluster(o, flags, state, n)
 	}
 	cluster := new(Cluster)
 	if err := cluster.open(&config, "initial_nodes", partitionStoreCallee{store}, open); err != nil {

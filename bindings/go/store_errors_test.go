@@ -95,6 +95,7 @@ func TestACorruptSnapshotQuarantinesTheOnlyReplicaUntilItIsTrusted(t *testing.T)
 	equal(t, report.Partitions, 1)
 	equal(t, report.CheckedPartitions, 0)
 	equal(t, report.Checked, false)
+	equal(t, report.FromOneMoment, false)
 }
 
 // coldStore reports damage in the key "x", which no call reads.

@@ -279,6 +279,10 @@
 // writes.
 #define RAFTYARD_SERIAL_READS 2
 
+// A flag of a partition store whose `snapshot` takes only microseconds and copies no data. A backup then keeps a
+// snapshot of every partition open, and is from one moment.
+#define RAFTYARD_CHEAP_SNAPSHOTS 4
+
 // A partition was split at `position` into `partition` and the new partition `right`.
 #define RAFTYARD_PARTITION_SPLIT 1
 
@@ -710,6 +714,10 @@ typedef struct raftyard_backup_info {
     uint64_t identity;
     // A cluster needs at least this `application_version` to restore the backup.
     uint64_t application_version;
+    // Whether the backup has the data that the whole cluster had at one moment.
+    bool is_from_one_moment;
+    // The same as a text, with the reason if the backup is not from one moment.
+    raftyard_string consistency;
 } raftyard_backup_info;
 
 // A field of a log line, such as `group` with the value `7`. This struct can grow.
@@ -919,7 +927,7 @@ typedef struct raftyard_partition_event {
 typedef struct raftyard_partition_callbacks {
     // Set this to `sizeof(raftyard_partition_callbacks)`.
     size_t size;
-    // Any combination of `RAFTYARD_CONCURRENT_BATCHES` and `RAFTYARD_SERIAL_READS`.
+    // Any combination of `RAFTYARD_CONCURRENT_BATCHES`, `RAFTYARD_SERIAL_READS` and `RAFTYARD_CHEAP_SNAPSHOTS`.
     uint64_t flags;
     // Optional. The last callback of the node.
     void (*release)(void *state);

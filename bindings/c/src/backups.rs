@@ -29,6 +29,10 @@ pub struct BackupInfo {
     identity: u64,
     /// A cluster needs at least this `application_version` to restore the backup.
     application_version: u64,
+    /// Whether the backup has the data that the whole cluster had at one moment.
+    is_from_one_moment: bool,
+    /// The same as a text, with the reason if the backup is not from one moment.
+    consistency: Text,
 }
 
 /// Writes a backup of the whole cluster to a new file on this host, while the cluster keeps serving. Sets `number` to
@@ -112,15 +116,20 @@ unsafe fn deliver_streamed(
 
 impl From<Backup> for Outcome {
     fn from(backup: Backup) -> Outcome {
-        let info = BackupInfo {
+        let info = |consistency| BackupInfo {
             partitions: backup.partitions,
             checked_partitions: backup.checked_partitions,
             is_checked: backup.is_checked(),
             bytes: backup.bytes,
             identity: backup.identity.map_or(0, ClusterId::get),
             application_version: backup.application_version,
+            is_from_one_moment: backup.is_from_one_moment(),
+            consistency,
         };
 
-        Outcome::from(backup.bytes).with(|fields, arena| fields.backup = arena.one(info))
+        Outcome::from(backup.bytes).with(|fields, arena| {
+            let consistency = arena.text(backup.consistency.to_string());
+            fields.backup = arena.one(info(consistency));
+        })
     }
 }

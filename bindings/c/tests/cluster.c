@@ -239,6 +239,7 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
 
     RETRY(raftyard_cluster_backup(first, "backup", keep()));
     CHECK(last->backup->is_checked && last->backup->checked_partitions == 1);
+    CHECK(!last->backup->is_from_one_moment && strstr(last->backup->consistency, "are cheap"));
     raftyard_node *restored = start(3, 3, &states[2]);
     RETRY(raftyard_cluster_cancel_restore(restored, keep()));
     RETRY(raftyard_cluster_restore(restored, "backup", keep()));

@@ -156,6 +156,11 @@ func (s *Store) Snapshot(keys raftyard.Range) (raftyard.Source, error) {
 	return raftyard.Source{Reader: &snapshotReader{pairs: pairs}}, nil
 }
 
+// HasCheapSnapshots returns true, because a snapshot is only an iterator.
+func (s *Store) HasCheapSnapshots() bool {
+	return true
+}
+
 // Checksum returns a snapshot, because the sorted pairs are the same on all replicas.
 func (s *Store) Checksum(keys raftyard.Range) (raftyard.Source, error) {
 	return s.Snapshot(keys)

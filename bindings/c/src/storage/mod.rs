@@ -82,7 +82,9 @@ pub(crate) unsafe trait Callbacks: Default + 'static {
 
 /// A later release can give the other bits a meaning only if no program sets them.
 fn check_flags(flags: u64) -> Result<()> {
-    if flags & !(store::RAFTYARD_CONCURRENT_BATCHES | partitions::RAFTYARD_SERIAL_READS) != 0 {
+    let known =
+        store::RAFTYARD_CONCURRENT_BATCHES | partitions::RAFTYARD_SERIAL_READS | partitions::RAFTYARD_CHEAP_SNAPSHOTS;
+    if flags & !known != 0 {
         return Err(Error::argument(format!(
             "callbacks->flags is {flags:#x}, which has unknown bits; zero the table first"
         )));

@@ -23,6 +23,10 @@ use std::{io, ptr};
 /// writes.
 pub const RAFTYARD_SERIAL_READS: u64 = 2;
 
+/// A flag of a partition store whose `snapshot` takes only microseconds and copies no data. A backup then keeps a
+/// snapshot of every partition open, and is from one moment.
+pub const RAFTYARD_CHEAP_SNAPSHOTS: u64 = 4;
+
 /// A partition was split at `position` into `partition` and the new partition `right`.
 pub const RAFTYARD_PARTITION_SPLIT: u32 = 1;
 /// `partition` has absorbed its right neighbour `absorbed` at `position`.
@@ -89,7 +93,7 @@ pub struct PartitionEvent {
 pub struct PartitionCallbacks {
     /// Set this to `sizeof(raftyard_partition_callbacks)`.
     size: usize,
-    /// Any combination of `RAFTYARD_CONCURRENT_BATCHES` and `RAFTYARD_SERIAL_READS`.
+    /// Any combination of `RAFTYARD_CONCURRENT_BATCHES`, `RAFTYARD_SERIAL_READS` and `RAFTYARD_CHEAP_SNAPSHOTS`.
     flags: u64,
     /// Optional. The last callback of the node.
     release: Option<unsafe extern "C" fn(state: *mut c_void)>,
@@ -198,6 +202,10 @@ impl PartitionStore for ForeignPartitions {
 
     fn accepts_concurrent_reads(&self) -> bool {
         self.0.table.flags & RAFTYARD_SERIAL_READS == 0
+    }
+
+    fn has_cheap_snapshots(&self) -> bool {
+        self.0.table.flags & RAFTYARD_CHEAP_SNAPSHOTS != 0
     }
 
     fn accepts_concurrent_batches(&self) -> bool {

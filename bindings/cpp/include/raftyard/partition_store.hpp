@@ -82,6 +82,8 @@ public:
     virtual size_t unit_length(std::string_view) const { return 0; }
     virtual bool accepts_concurrent_batches() const { return false; }
     virtual bool accepts_concurrent_reads() const { return true; }
+    // Return true if `snapshot` takes only microseconds and copies no data. A backup is then from one moment.
+    virtual bool has_cheap_snapshots() const { return false; }
     // An exception from this method is written to stderr, and has no other effect.
     virtual void on_event(const PartitionEvent &) {}
     // Receives false when a node starts, and true before it shuts down. A shutdown waits for the calls in progress, so
@@ -97,6 +99,7 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
     table.size = sizeof table;
     if (required(store, "the store")->accepts_concurrent_batches()) table.flags |= RAFTYARD_CONCURRENT_BATCHES;
     if (!store->accepts_concurrent_reads()) table.flags |= RAFTYARD_SERIAL_READS;
+    if (store->has_cheap_snapshots()) table.flags |= RAFTYARD_CHEAP_SNAPSHOTS;
     table.release = destroy<State>;
     table.records = [](void *state, raftyard_output *output) {
         return guard(output, [&] {

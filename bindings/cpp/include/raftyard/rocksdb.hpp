@@ -68,6 +68,7 @@ public:
     // With an encrypted `Env`, return true if the nodes cannot read each other's files. BACKUPS ARE THEN PLAINTEXT.
     virtual bool decrypts_snapshots() const { return false; }
 
+    bool has_cheap_snapshots() const override { return true; }
     std::unique_ptr<Source> snapshot(Range range) override {
         std::string directory = outgoing_ + "/" + std::to_string(snapshots_++);
         return std::make_unique<detail::TableSource>(database_, memory_files_, range, directory, decrypts_snapshots());
