@@ -1,6 +1,8 @@
 //! Checks the library's documentation, examples and error types. A test is compiled only if the features that it needs
 //! are enabled. The tests of the `raftyard` binary are in `tools/cli/tests`.
 
+#[cfg(feature = "lsm")]
+mod backup_pause;
 mod docs;
 mod error_types;
 
