@@ -71,6 +71,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
             "cluster::local::integrity",
             "cluster::local::trails",
             "cluster::router::membership",
+            "cluster::router::pause",
             "cluster::router::retries",
             "cluster::service",
             "cluster::tasks",
