@@ -32,6 +32,7 @@ mod addresses;
 mod builder;
 mod delivery;
 mod group;
+mod memory;
 mod node;
 mod startup;
 

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 pub use crate::addresses::{Lookup, NameCache, is_local};
 pub use crate::delivery::blocking::{block_on, block_until};
+pub use crate::memory::available_memory;
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials, PLACEHOLDER_IDS};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;

@@ -10,6 +10,7 @@ pub(super) use limit::Setting;
 pub(super) use usage::{Gauge, Usage};
 
 use raftyard_node::NodeId;
+use raftyard_node::service::available_memory;
 use raftyard_node::settings::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -96,7 +97,7 @@ pub(super) struct Summary {
 impl Memory {
     pub(super) fn new(setting: Setting) -> Memory {
         let state = Mutex::new(State { setting, ..State::default() });
-        Memory { usage: Arc::default(), limit: setting.resolve(limit::available()).into(), state }
+        Memory { usage: Arc::default(), limit: setting.resolve(available_memory()).into(), state }
     }
 
     pub(super) fn set_limit(&self, setting: Setting) {
@@ -107,7 +108,7 @@ impl Memory {
     /// Determines the available memory again. The usable address space is known only when all threads have started.
     pub(super) fn update_limit(&self) {
         let state = self.state();
-        self.limit.store(state.setting.resolve(limit::available()), Relaxed);
+        self.limit.store(state.setting.resolve(available_memory()), Relaxed);
     }
 
     /// The limit in bytes, or [`UNLIMITED`].
@@ -179,7 +180,7 @@ impl Report {
 /// Lowers the default of `log_bytes_max` on a small host. Otherwise, overwriting the same keys could fill the memory with
 /// log entries while the keys stay far below `maxmemory`.
 pub(super) fn fit_log(config: &mut NodeConfig) {
-    if let Some(available) = limit::available().filter(|_| config.log_bytes_max == NodeConfig::default().log_bytes_max)
+    if let Some(available) = available_memory().filter(|_| config.log_bytes_max == NodeConfig::default().log_bytes_max)
     {
         let share = usize::try_from(available / LOG_DIVISOR / u64::from(config.cores)).unwrap_or(usize::MAX);
         config.log_bytes_max = config.log_bytes_max.min(share.max(config.entry_bytes_max.saturating_mul(4)));
