@@ -1,124 +1,143 @@
-//! The threads that flush, compact, collect garbage and empty the trash.
+//! The threads that flush, compact, sync, collect garbage and delete tables.
 
-use crate::engine::{BACKLOG_MAX, Engine, State};
-use crate::tables::{Backlog, COMPACTION_TABLES, TABLE_BYTES};
-use crate::{collector, trash};
+use crate::collector::collect;
+use crate::compaction::compact_if_needed;
+use crate::engine::Engine;
+use crate::flush::{flush_all, flush_if_needed};
 use std::io;
 use std::sync::Arc;
-use std::thread::{Builder, JoinHandle};
+use std::thread::{Builder, JoinHandle, Thread};
 use std::time::{Duration, Instant};
 
-/// The pause after a failed attempt. The tests shorten both periods.
+/// The pause after a failed attempt. The tests shorten these periods.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
+/// An idle thread looks for work this often, even without a signal.
+const IDLE_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
 const COLLECTION_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5000 });
 /// After a collection or a failed attempt, a thread rests for at least this many times as long as it has worked.
 const REST_FACTOR: u32 = 4;
-/// The pause between two steps of emptying the trash.
-const TRASH_PAUSE: Duration = Duration::from_millis(25);
-/// A compaction rewrites the next level, so it waits for this many tables if they are small or a snapshot is arriving.
-const SMALL_TABLES_MAX: usize = 16;
-/// The size of level 0 at which a compaction no longer waits for an arriving snapshot. Writers must not wait earlier.
-const STAGING_BACKLOG_BYTES: u64 = if cfg!(test) { BACKLOG_MAX.bytes } else { 128 << 20 };
+/// A filesystem that discards freed blocks delays the fsyncs of a Raft log, so each deletion of a table is followed by
+/// this pause, unless more tables than the following number are waiting.
+const DELETION_PAUSE: Duration = Duration::from_millis(25);
+const PACED_DELETIONS_MAX: usize = 32;
 
-/// Dropping this value stops the threads, and flushes the store.
+/// Dropping this value stops the threads, and closes the store.
 pub(crate) struct Background {
     engine: Arc<Engine>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Background {
-    pub(crate) fn start(engine: &Arc<Engine>) -> io::Result<Background> {
+    pub(crate) fn start(engine: &Arc<Engine>, compaction_threads: usize) -> io::Result<Background> {
         let mut background = Background { engine: Arc::clone(engine), threads: Vec::new() };
 
-        background.spawn("lsm-flush", |engine| repeat(engine, "flush", State::needs_flush, Engine::flush))?;
-        background.spawn("lsm-compact", |engine| repeat(engine, "compact", should_compact, Engine::compact))?;
-        background.spawn("lsm-collect", collect_at_intervals)?;
-        background.spawn("lsm-trash", |engine| empty_trash(engine))?;
+        let flush = |engine: &Engine| repeat(engine, "flush", Duration::MAX, flush_if_needed);
+        engine.budget.flushers.connect(background.spawn("lsm-flush", compaction_threads / 2, flush)?);
+
+        let compact = |engine: &Engine| repeat(engine, "compact", Duration::MAX, compact_if_converted);
+        engine.compactors.connect(background.spawn("lsm-compact", compaction_threads, compact)?);
+
+        let sync = |engine: &Engine| repeat(engine, "sync", IDLE_INTERVAL, sync_if_needed);
+        engine.budget.syncer.connect(background.spawn("lsm-sync", 1, sync)?);
+
+        background.spawn("lsm-delete", 1, |engine| repeat(engine, "clean", IDLE_INTERVAL, delete_table))?;
+        background.spawn("lsm-collect", 1, collect_at_intervals)?;
         Ok(background)
     }
 
-    fn spawn(&mut self, name: &str, run: fn(&Arc<Engine>)) -> io::Result<()> {
-        let engine = Arc::clone(&self.engine);
+    fn spawn(&mut self, name: &str, count: usize, run: fn(&Engine)) -> io::Result<Vec<Thread>> {
+        let spawn_one = |_| {
+            let engine = Arc::clone(&self.engine);
+            let handle = Builder::new().name(name.to_owned()).spawn(move || run(&engine))?;
 
-        self.threads.push(Builder::new().name(name.to_owned()).spawn(move || run(&engine))?);
-        Ok(())
+            let thread = handle.thread().clone();
+            self.threads.push(handle);
+            Ok(thread)
+        };
+
+        (0..count.max(1)).map(spawn_one).collect()
     }
 }
 
 impl Drop for Background {
     fn drop(&mut self) {
         self.engine.stop();
+        self.threads.iter().for_each(|handle| handle.thread().unpark());
 
-        let panics = self.threads.drain(..).filter_map(|thread| thread.join().err()).count();
+        let panics = self.threads.drain(..).filter_map(|handle| handle.join().err()).count();
         if panics == 0
-            && let Err(error) = self.engine.flush()
+            && let Err(error) = close(&self.engine)
         {
             tracing::warn!(%error, "cannot flush the store while closing it");
         }
     }
 }
 
-fn repeat(engine: &Engine, verb: &str, is_needed: fn(&State) -> bool, work: fn(&Engine) -> io::Result<()>) {
-    while engine.wait_until(is_needed) {
+/// Leaves the data in tables, so that the next start has nothing to replay.
+fn close(engine: &Engine) -> io::Result<()> {
+    if !engine.is_converted() {
+        return engine.sync();
+    }
+
+    let flushed = flush_all(engine);
+    if flushed.is_ok() { engine.sync_and_shrink() } else { engine.sync() }?;
+
+    while engine.folder.delete_obsolete() {}
+    flushed
+}
+
+/// `work` returns whether it should be called again at once.
+fn repeat(engine: &Engine, verb: &str, idle_max: Duration, work: fn(&Engine) -> io::Result<bool>) {
+    while engine.check_running().is_ok() {
         let started = Instant::now();
+        let result = work(engine);
 
-        if let Err(error) = work(engine) {
-            tracing::warn!(%error, "cannot {verb} the store, and will try again");
-            engine.pause(RETRY_PAUSE.max(started.elapsed() * REST_FACTOR));
+        match result {
+            _ if engine.check_running().is_err() => {}
+            Ok(true) => {}
+            Ok(false) => std::thread::park_timeout(idle_max),
+            Err(error) => {
+                tracing::warn!(%error, "cannot {verb} the store, and will try again");
+                drop(engine.pause(RETRY_PAUSE.max(started.elapsed() * REST_FACTOR)));
+            }
         }
     }
 }
 
-fn should_compact(state: &State) -> bool {
-    let small_bytes = if state.is_staging() { STAGING_BACKLOG_BYTES } else { TABLE_BYTES };
-    let can_wait =
-        |Backlog { tables, bytes }| (COMPACTION_TABLES..SMALL_TABLES_MAX).contains(&tables) && bytes < small_bytes;
-
-    state.pending_compaction().is_some_and(|backlog| !can_wait(backlog))
+fn compact_if_converted(engine: &Engine) -> io::Result<bool> {
+    if engine.is_converted() { compact_if_needed(engine) } else { Ok(false) }
 }
 
-fn empty_trash(engine: &Engine) {
-    while engine.wait_until(|_| !engine.tables.trash().is_empty()) {
-        let deleted = engine.tables.trash().take_deleted();
-        if let Some(table) = deleted {
-            while trash::shrink(&table) && engine.pause(TRASH_PAUSE) {}
-        }
-
-        engine.pause(TRASH_PAUSE);
+fn sync_if_needed(engine: &Engine) -> io::Result<bool> {
+    if engine.budget.take_obsolete_tables() || engine.needs_sync() {
+        engine.sync()?;
     }
+    Ok(engine.budget.has_full_frame())
 }
 
-fn collect_at_intervals(engine: &Arc<Engine>) {
+fn delete_table(engine: &Engine) -> io::Result<bool> {
+    let has_deleted = engine.is_converted() && engine.folder.delete_obsolete();
+
+    if has_deleted && engine.folder.obsolete_count() <= PACED_DELETIONS_MAX {
+        engine.pause(DELETION_PAUSE)?;
+    }
+    Ok(has_deleted)
+}
+
+fn collect_at_intervals(engine: &Engine) {
     let mut worked = Duration::ZERO;
 
-    while engine.pause(COLLECTION_INTERVAL.max(worked * REST_FACTOR)) {
+    while engine.pause(COLLECTION_INTERVAL.max(worked * REST_FACTOR)).is_ok() {
         let started = Instant::now();
 
-        if let Err(error) = collect(engine)
-            && engine.state().check_running().is_ok()
+        if engine.is_converted()
+            && let Err(error) = collect(engine)
+            && engine.check_running().is_ok()
         {
-            tracing::warn!(%error, "cannot collect the store's garbage, and will try again");
+            tracing::warn!(%error, "cannot collect the store's garbage");
         }
 
-        engine.refresh();
-        engine.state().shrink_reserve();
+        engine.shrink_reserve();
         worked = started.elapsed();
     }
-}
-
-pub(crate) fn collect(engine: &Arc<Engine>) -> io::Result<()> {
-    let has_corrupt_table = engine.state().has_corrupt_table();
-    let purged = if has_corrupt_table { collector::purge_corrupt_table(engine) } else { Ok(()) };
-
-    // Each collection adds a table to level 0. Without compactions, the commits of all partitions would soon fail.
-    if has_corrupt_table && engine.tables.backlog().tables >= BACKLOG_MAX.tables / 2 {
-        return purged;
-    }
-
-    let deletions = engine.state().take_deletions();
-    if let Some(deletions) = deletions {
-        collector::collect(engine, &deletions).inspect_err(|_| engine.state().note_deletion(deletions.tombstones))?;
-    }
-
-    purged
 }

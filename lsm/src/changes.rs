@@ -1,43 +1,44 @@
 //! The uncommitted changes of a batch, and the reads that see them.
 
-use crate::keys::{self, Area, Span};
-use crate::moment::{Moment, Pair, directed};
-use lsm_tree::{InternalValue, Slice};
+use crate::journal::operation_bytes;
+use crate::keys::{self, Entry, Span};
+use crate::moment::{Moment, Pair};
+use crate::run::Run;
+use lsm_tree::Slice;
 use raftyard_cluster::{Direction, RecordChange};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io;
 
-/// The new values by logical key. `None` is a deletion.
-pub(crate) type Writes = BTreeMap<Slice, Option<Slice>>;
-
-/// Returns the size that a memtable counts for an entry.
-pub(crate) fn entry_bytes(logical: &[u8], value: &[u8]) -> u64 {
-    (size_of::<InternalValue>() + size_of::<Area>() + logical.len() + value.len()) as u64
-}
-
+/// The fields take effect in their order.
 #[derive(Default)]
 pub(crate) struct Changes {
-    /// The spans that move to a staged area, or else to a new and empty area. They take effect before the writes.
-    pub(crate) replaced: Vec<(Span, Option<Area>)>,
-    pub(crate) writes: Writes,
+    pub(crate) cleared: Vec<Span>,
+    /// The tables of a snapshot, which are within a cleared span.
+    pub(crate) ingested: Run,
+    /// The new values by key. `None` is a deletion.
+    pub(crate) writes: BTreeMap<Slice, Option<Slice>>,
+    pub(crate) records: Vec<Entry>,
 }
 
 impl Changes {
+    /// Returns the size of the changes in the journal.
     pub(crate) fn bytes(&self) -> u64 {
-        self.writes.iter().map(|(key, value)| entry_bytes(key, value.as_deref().unwrap_or_default())).sum()
+        let entries = self.writes.iter().chain(self.records.iter().map(|(key, value)| (key, value)));
+        let written: u64 = entries.map(|(key, value)| operation_bytes(key, value.as_deref())).sum();
+
+        written + self.cleared.iter().map(|span| operation_bytes(&span.start, Some(&span.end))).sum::<u64>()
     }
 
     pub(crate) fn write_records(&mut self, records: &[RecordChange]) {
-        for RecordChange { key, value } in records {
-            self.writes.insert(keys::record_key(key), value.as_deref().map(Slice::new));
-        }
+        let entry = |record: &RecordChange| (keys::record_key(&record.key), record.value.as_deref().map(Slice::new));
+        self.records.extend(records.iter().map(entry));
     }
 
     pub(crate) fn get(&self, moment: &Moment, key: &Slice) -> io::Result<Option<Slice>> {
         match self.writes.get(key) {
             Some(value) => Ok(value.clone()),
-            None if self.replaced.iter().any(|(span, _)| span.contains(key)) => Ok(None),
+            None if self.cleared.iter().any(|span| span.contains(key)) => Ok(None),
             None => moment.get(key),
         }
     }
@@ -48,16 +49,18 @@ impl Changes {
         span: Span,
         direction: Direction,
     ) -> impl Iterator<Item = io::Result<Pair>> + use<'_> {
-        let mut committed = moment.scan(&self.unreplaced(span.clone()), direction).peekable();
-        let mut written = directed(self.writes.range(span), direction).peekable();
+        let visible = self.cleared.iter().fold(vec![span.clone()], |parts, cleared| keys::without(&parts, cleared));
+        let mut committed = moment.scan(&visible, direction).peekable();
+        let mut written = keys::directed(self.writes.range(span), direction).peekable();
 
         std::iter::from_fn(move || {
             loop {
-                let order = match (committed.peek(), written.peek()) {
-                    (Some(Ok((old, _))), Some((new, _))) if direction == Direction::Forward => old.cmp(new),
-                    (Some(Ok((old, _))), Some((new, _))) => old.cmp(new).reverse(),
-                    (Some(_), _) => Ordering::Less,
-                    (None, _) => Ordering::Greater,
+                let Some((new, _)) = written.peek() else { return committed.next() };
+                let order = match committed.peek() {
+                    Some(Ok((old, _))) if direction == Direction::Forward => old.cmp(new),
+                    Some(Ok((old, _))) => old.cmp(new).reverse(),
+                    Some(Err(_)) => Ordering::Less,
+                    None => Ordering::Greater,
                 };
 
                 match order {
@@ -71,19 +74,5 @@ impl Changes {
                 }
             }
         })
-    }
-
-    /// Returns the parts of `span` whose committed data is still visible.
-    fn unreplaced(&self, span: Span) -> Vec<Span> {
-        let all = keys::logical_span();
-
-        let mut parts = vec![span];
-        for (replaced, _) in &self.replaced {
-            let sides = [all.start.clone()..replaced.start.clone(), replaced.end.clone()..all.end.clone()];
-            let kept = parts.iter().flat_map(|part| sides.iter().filter_map(|side| keys::intersection(part, side)));
-            parts = kept.collect();
-        }
-
-        parts
     }
 }

@@ -1,5 +1,6 @@
 //! Records the writes of the running command, so that they can be undone and hashed.
 
+use crate::buffer::entry_bytes;
 use crate::changes::Changes;
 use lsm_tree::Slice;
 use raftyard_cluster::KeyRange;
@@ -9,22 +10,26 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) struct CommandLog {
     /// Each changed key of the batch, with the write that the batch had for it before.
     previous: Vec<(Slice, Option<Option<Slice>>)>,
-    /// The number of spans that the batch had replaced before the command.
-    replaced: usize,
+    /// The number of spans that the batch had cleared before the command.
+    cleared: usize,
     /// The hashes of the key and of the value of each operation.
     hashes: Vec<(u64, u64)>,
+    /// The memory of all writes of the batch, including those that were undone or overwritten.
+    pub(crate) written_bytes: u64,
 }
 
 impl CommandLog {
     pub(crate) fn start(&mut self, changes: &Changes) {
         self.previous.clear();
         self.hashes.clear();
-        self.replaced = changes.replaced.len();
+        self.cleared = changes.cleared.len();
     }
 
     /// Adds a write to the batch.
     #[inline]
     pub(crate) fn insert(&mut self, changes: &mut Changes, key: Slice, value: Option<Slice>) {
+        self.written_bytes += entry_bytes(&key, value.as_deref());
+
         let previous = changes.writes.insert(key.clone(), value);
         self.previous.push((key, previous));
     }
@@ -35,7 +40,7 @@ impl CommandLog {
     }
 
     pub(crate) fn undo(&mut self, changes: &mut Changes) {
-        changes.replaced.truncate(self.replaced);
+        changes.cleared.truncate(self.cleared);
 
         for (key, previous) in self.previous.drain(..).rev() {
             match previous {

@@ -1,24 +1,29 @@
-//! Locks and creates the store's directory, and makes the checks that the engine omits when it opens a tree.
+//! Locks and creates the store's directory, and records its format.
 
-use crate::error::classify;
+use crate::error::corrupt;
 use crate::journal::Journal;
-use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER, fsync_directory, rewrite_atomic};
-use raftyard_cluster::{Space, StoreErrorKind};
+use crate::migrate;
+use raftyard_cluster::Space;
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use xxhash_rust::xxh3::xxh3_128;
 
-/// This file is written after the tree has been created. Because of its name, fjall rejects the directory.
+/// This file is written after the journal has been created. Because of its name, fjall rejects the directory.
 const MARKER: &str = "version";
-const FORMAT: &[u8] = b"raftyard-lsm 1\n";
+const CURRENT_FORMAT: &[u8] = b"raftyard-lsm 2\n";
+const OLD_FORMAT: &[u8] = b"raftyard-lsm 1\n";
+const TABLES: &str = "tables";
 const TREE: &str = "tree";
 /// The start of the name of each temporary file, including those of the engine.
 const TEMPORARY: &str = ".tmp";
-/// The last byte of the pointer to the manifest.
-const XXH3_CHECKSUM: u8 = 0;
 const PRIVATE_MODE: u32 = 0o700;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Format {
+    Current,
+    Old,
+}
 
 pub(crate) struct Directory {
     path: PathBuf,
@@ -27,7 +32,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    pub(crate) fn lock(path: &Path) -> io::Result<Directory> {
+    pub(crate) fn acquire(path: &Path) -> io::Result<Directory> {
         let path = std::path::absolute(path)?;
         create_durably(&path)?;
 
@@ -42,36 +47,50 @@ impl Directory {
         }
     }
 
-    /// Checks the files, and passes the tree's path to `open`, which creates the tree if there is none.
-    pub(crate) fn open_tree<T>(&self, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-        let tree = self.path.join(TREE);
-        let marker = self.path.join(MARKER);
+    pub(crate) fn tree(&self) -> PathBuf {
+        self.path.join(TREE)
+    }
 
-        if !marker.try_exists()? {
-            self.check_unused()?;
-            self.make_private()?;
-            let created = open(&tree)?;
-            Journal::create(&tree)?;
+    pub(crate) fn tables(&self) -> PathBuf {
+        self.tree().join(TABLES)
+    }
 
-            fsync_directory(&tree)?;
-            self.handle.sync_all()?;
-            rewrite_atomic(&marker, FORMAT)?;
-            return Ok(created);
-        }
-
-        if fs::read(marker)? != FORMAT {
-            let message = "its file `version` is corrupt, or belongs to another engine or to a later release";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
-        }
+    /// Checks the files, and returns their format unless the store is new.
+    pub(crate) fn prepare(&self) -> io::Result<Option<Format>> {
+        let format = match fs::read(self.path.join(MARKER)) {
+            Ok(marker) if marker == CURRENT_FORMAT => Some(Format::Current),
+            Ok(marker) if marker == OLD_FORMAT => Some(Format::Old),
+            Ok(_) => {
+                let message = "its file `version` is corrupt, or belongs to another engine or to a later release";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.check_unused().map(|()| None)?,
+            Err(error) => return Err(error),
+        };
 
         self.make_private()?;
-        checked_manifest_id(&tree)?;
+        create_durably(&self.tables())?;
 
-        // A killed process may not have synced its last manifest, and the engine is about to delete the previous one.
-        fsync_directory(&tree)?;
-        entries(&tree)?.iter().filter(|path| is_temporary(path)).try_for_each(fs::remove_file)?;
+        // A killed process may not have synced its last change of the format or of a manifest.
+        sync_directory(&self.tree())?;
+        self.handle.sync_all()?;
 
-        open(&tree)
+        let files = [entries(&self.path)?, entries(&self.tree())?].concat();
+        files.iter().filter(|path| is_temporary(path)).try_for_each(fs::remove_file)?;
+        Ok(format)
+    }
+
+    /// Switches to the current format in one atomic step. The journal must have been synced.
+    pub(crate) fn mark_current(&self) -> io::Result<()> {
+        sync_directory(&self.tree())?;
+
+        let temporary = self.path.join(TEMPORARY);
+        let mut file = File::create(&temporary)?;
+        file.write_all(CURRENT_FORMAT)?;
+        file.sync_all()?;
+
+        fs::rename(temporary, self.path.join(MARKER))?;
+        self.handle.sync_all()
     }
 
     /// Creates a file without a name, whose space is freed when the process exits.
@@ -94,7 +113,7 @@ impl Directory {
     /// The engine creates files that every user can read, so no other user may enter the directory. If it belongs to
     /// another user, as the root of a mounted volume may, only the tree is closed.
     fn make_private(&self) -> io::Result<()> {
-        let tree = self.path.join(TREE);
+        let tree = self.tree();
 
         match self.handle.set_permissions(Permissions::from_mode(PRIVATE_MODE)) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
@@ -107,9 +126,8 @@ impl Directory {
 
     /// Accepts an empty directory, and the remains of an interrupted creation.
     fn check_unused(&self) -> io::Result<()> {
-        let tree = self.path.join(TREE);
-        if Journal::is_used(&tree) || !entries(&tree.join(TABLES_FOLDER))?.is_empty() {
-            return Err(StoreErrorKind::Corrupt.error("its file `version` is missing"));
+        if Journal::is_used(&self.tree()) || migrate::is_used(&self.tree()) || !entries(&self.tables())?.is_empty() {
+            return Err(corrupt("its file `version` is missing"));
         }
 
         let is_expected = |path: &PathBuf| path.ends_with(TREE) || path.ends_with("lost+found") || is_temporary(path);
@@ -129,27 +147,6 @@ impl Drop for Directory {
     }
 }
 
-/// Returns the number of the current manifest. The engine writes the manifest's checksum but never verifies it, and
-/// would create an empty tree if the pointer to the manifest were missing.
-pub(crate) fn checked_manifest_id(tree: &Path) -> io::Result<u64> {
-    let corrupt = || StoreErrorKind::Corrupt.error("the manifest has a wrong checksum");
-
-    let pointer = fs::read(tree.join(CURRENT_VERSION_FILE)).map_err(classify)?;
-    let (id, checksum) = pointer.split_first_chunk().ok_or_else(corrupt)?;
-    let id = u64::from_le_bytes(*id);
-
-    let manifest = fs::read(tree.join(format!("v{id}"))).map_err(classify)?;
-    checksum.starts_with(&xxh3_128(&manifest).to_le_bytes()).then_some(id).ok_or_else(corrupt)
-}
-
-/// Makes the manifest with this number the current one, in the engine's format.
-pub(crate) fn point_to_manifest(tree: &Path, id: u64) -> io::Result<()> {
-    let manifest = fs::read(tree.join(format!("v{id}"))).map_err(classify)?;
-    let pointer = [&id.to_le_bytes()[..], &xxh3_128(&manifest).to_le_bytes(), &[XXH3_CHECKSUM]].concat();
-
-    rewrite_atomic(&tree.join(CURRENT_VERSION_FILE), &pointer)
-}
-
 /// Lists a directory, which may be missing.
 pub(crate) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(directory) {
@@ -162,7 +159,11 @@ fn create_durably(path: &Path) -> io::Result<()> {
     let missing = path.ancestors().take_while(|ancestor| !ancestor.exists()).count();
     DirBuilder::new().recursive(true).mode(PRIVATE_MODE).create(path)?;
 
-    path.ancestors().skip(1).take(missing).try_for_each(fsync_directory)
+    path.ancestors().skip(1).take(missing).try_for_each(sync_directory)
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
 }
 
 fn is_temporary(path: &Path) -> bool {

@@ -5,21 +5,45 @@ use rustix::io::Errno;
 use std::any::Any;
 use std::collections::TryReserveError;
 use std::error::Error;
+use std::fmt::Display;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
+/// Converts the error of a read. An unreadable sector counts as corruption, because another replica must replace it.
 pub(crate) fn classify(error: impl Into<lsm_tree::Error>) -> io::Error {
-    let corrupt = |cause: String| StoreErrorKind::Corrupt.error(format!("a file is corrupt or missing: {cause}"));
+    let error = unclassified(error.into());
 
-    match error.into() {
-        lsm_tree::Error::Io(error) => match error.kind() {
-            // A seek fails with `InvalidInput` if a file is shorter than its trailer.
-            io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput => {
-                corrupt(error.to_string())
-            }
-            _ => error,
-        },
-        error => corrupt(format!("{error:?}")),
+    // A seek fails with `InvalidInput` if a file is shorter than its trailer.
+    let is_missing =
+        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput);
+    let is_unreadable = matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN));
+
+    if is_missing || is_unreadable || error.kind() == io::ErrorKind::InvalidData {
+        corrupt(format_args!("a file is corrupt, unreadable or missing: {error}"))
+    } else {
+        error
     }
+}
+
+/// Converts the error of a write, which says nothing about the stored data.
+pub(crate) fn unclassified(error: lsm_tree::Error) -> io::Error {
+    match error {
+        lsm_tree::Error::Io(error) => error,
+        error => io::Error::new(io::ErrorKind::InvalidData, format!("{error:?}")),
+    }
+}
+
+pub(crate) fn corrupt(message: impl Display) -> io::Error {
+    StoreErrorKind::Corrupt.error(message)
+}
+
+/// Runs background work, which must hand back its trees even if the engine panics.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| Err(store_panic(&*panic)))
+}
+
+pub(crate) fn store_panic(panic: &dyn Any) -> io::Error {
+    io::Error::other(format!("the store has panicked: {}", panic_message(panic)))
 }
 
 /// Whether an error of the application's function comes from this host, so that the other replicas may not have it.

@@ -1,10 +1,8 @@
-//! The forms of a key.
-//!
-//! A *logical* key is a tag, followed by the key of a record or by a key of the application. A *stored* key is the
-//! prefix of an [`Area`], followed by a logical key. The tree contains only stored keys.
+//! The keys inside the store. Each is a tag, followed by the key of a record or by a key of the application.
 
 use lsm_tree::Slice;
-use raftyard_cluster::KeyRange;
+use raftyard_cluster::{Direction, KeyRange};
+use std::cmp::Ordering;
 use std::ops::Range;
 
 /// Maximum length of a key.
@@ -14,38 +12,13 @@ const RECORD: u8 = 0;
 const DATA: u8 = 1;
 const END: u8 = 2;
 
-/// A range of logical keys, or of stored keys.
+/// A range of tagged keys.
 pub(crate) type Span = Range<Slice>;
+/// A key with its value, or with `None` if the key was deleted.
+pub(crate) type Entry = (Slice, Option<Slice>);
 
-/// A separate copy of the logical key space. Its number is a sequence number of the tree, so it is always unused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Area(pub(crate) u64);
-
-impl Area {
-    /// Contains the saved layouts instead of logical keys.
-    pub(crate) const LAYOUTS: Area = Area(0);
-    /// Contains all keys of a new store.
-    pub(crate) const FIRST: Area = Area(1);
-
-    pub(crate) fn key(self, logical: &[u8]) -> Slice {
-        join(&self.0.to_be_bytes(), logical)
-    }
-
-    pub(crate) fn span(self, logical: &Span) -> Span {
-        self.key(&logical.start)..self.key(&logical.end)
-    }
-
-    pub(crate) fn all_keys(self) -> Span {
-        self.key(&[])..Area(self.0 + 1).key(&[])
-    }
-}
-
-pub(crate) fn without_area(stored: &[u8]) -> &[u8] {
-    &stored[size_of::<Area>()..]
-}
-
-pub(crate) fn without_tag(logical: &[u8]) -> &[u8] {
-    &logical[1..]
+pub(crate) fn without_tag(key: &[u8]) -> &[u8] {
+    &key[1..]
 }
 
 pub(crate) fn record_key(key: &[u8]) -> Slice {
@@ -57,8 +30,8 @@ pub(crate) fn data_key(key: &[u8]) -> Slice {
     join(&[DATA], &key[..key.len().min(KEY_BYTES_MAX + 1)])
 }
 
-pub(crate) fn is_data(logical: &[u8]) -> bool {
-    logical.first() == Some(&DATA)
+pub(crate) fn is_data(key: &[u8]) -> bool {
+    key.first() == Some(&DATA)
 }
 
 pub(crate) fn data_span(range: &KeyRange) -> Span {
@@ -69,7 +42,7 @@ pub(crate) fn record_span() -> Span {
     [RECORD].into()..[DATA].into()
 }
 
-pub(crate) fn logical_span() -> Span {
+pub(crate) fn full_span() -> Span {
     [RECORD].into()..[END].into()
 }
 
@@ -97,13 +70,42 @@ pub(crate) fn intersection(left: &Span, right: &Span) -> Option<Span> {
     (start < end).then(|| start.clone()..end.clone())
 }
 
-/// Returns the smallest span that covers both spans.
-pub(crate) fn hull(left: Span, right: Span) -> Span {
-    left.start.min(right.start)..left.end.max(right.end)
+/// Returns the keys before `span`, and the keys after it.
+pub(crate) fn around(span: &Span) -> [Span; 2] {
+    let all = full_span();
+    [all.start..span.start.clone(), span.end.clone()..all.end]
+}
+
+/// Returns the parts of ascending spans that are outside of `hole`.
+pub(crate) fn without(spans: &[Span], hole: &Span) -> Vec<Span> {
+    let sides = around(hole);
+    spans.iter().flat_map(|span| sides.iter().filter_map(|side| intersection(span, side))).collect()
+}
+
+/// Compares like slices do, but without a call if the first eight bytes differ.
+#[inline]
+pub(crate) fn compare(left: &[u8], right: &[u8]) -> Ordering {
+    match (left.first_chunk(), right.first_chunk()) {
+        (Some(left), Some(right)) if left != right => u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right)),
+        _ => left.cmp(right),
+    }
+}
+
+/// Returns the next item in the order of `direction`.
+#[inline]
+pub(crate) fn advance<I: DoubleEndedIterator>(items: &mut I, direction: Direction) -> Option<I::Item> {
+    match direction {
+        Direction::Forward => items.next(),
+        Direction::Backward => items.next_back(),
+    }
+}
+
+pub(crate) fn directed<I: DoubleEndedIterator>(mut items: I, direction: Direction) -> impl Iterator<Item = I::Item> {
+    std::iter::from_fn(move || advance(&mut items, direction))
 }
 
 /// Concatenates two parts, and avoids a temporary allocation for the usual short keys.
-fn join(head: &[u8], tail: &[u8]) -> Slice {
+pub(crate) fn join(head: &[u8], tail: &[u8]) -> Slice {
     let mut buffer = [0; 64];
     let Some(joined) = buffer.get_mut(..head.len() + tail.len()) else {
         return [head, tail].concat().into();

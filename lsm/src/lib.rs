@@ -1,7 +1,7 @@
 //! A ready-made, durable store for the partitions of a `Cluster`.
 //!
 //! You write one function for commands, which gets a [`Transaction`], and one for queries, which gets a [`View`].
-//! [`LsmStore`] provides everything else, on the engine `lsm-tree`. `docs/library/tutorial.md` has a complete program.
+//! [`LsmStore`] provides everything else, on the tables of `lsm-tree`. `docs/library/tutorial.md` has a complete program.
 //!
 //! # Examples
 //!
@@ -22,35 +22,41 @@
 #![forbid(unsafe_code)]
 
 mod background;
+mod budget;
+mod buffer;
 mod changes;
 mod collector;
 mod command_log;
+mod compaction;
+mod config;
+mod contents;
 mod directory;
+mod encoding;
 mod engine;
 mod error;
 mod estimate;
-mod filter;
+mod flush;
+mod forest;
 mod journal;
 mod keys;
-mod layout;
+mod map;
+mod merge;
+mod migrate;
 mod moment;
 mod reserve;
+mod run;
 mod store;
-mod tables;
+mod table;
 #[cfg(test)]
 mod tests;
 mod transaction;
 mod transfer;
-mod trash;
-mod writeback;
+mod tree;
+mod writer;
 
+pub use config::LsmConfig;
 pub use keys::KEY_BYTES_MAX;
-pub use store::{LsmConfig, LsmStore};
+pub use store::LsmStore;
 pub use transaction::{Transaction, VALUE_BYTES_MAX, View};
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks a mutex whose data stays valid if a thread panics.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
+use raftyard_node::service::sync::lock;

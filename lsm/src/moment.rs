@@ -1,41 +1,61 @@
 //! Reads the committed data as it was at one moment.
 
-use crate::error::classify;
+use crate::contents::Contents;
 use crate::keys::{self, Span};
-use crate::layout::Layout;
-use lsm_tree::{AbstractTree, Guard, SeqNo, Slice, Tree};
+use crate::merge::Merge;
+use crate::run::Runs;
+use crate::tree::Tree;
+use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-/// A logical key and its value.
+/// A scan that passes this many deleted keys in a row removes them from its tree.
+const TRIMMED_KEYS_MIN: usize = 128;
+
+/// A tagged key and its value.
 pub(crate) type Pair = (Slice, Slice);
 /// The engine skips a block that it cannot read, so the caller must stop at the first error.
-pub(crate) type Pairs = Box<dyn Iterator<Item = io::Result<Pair>> + Send>;
+pub(crate) type Pairs = std::iter::Flatten<std::vec::IntoIter<TreeScan>>;
 
-/// A consistent view. While it exists, the tree keeps all later memtables and tables, so it must be short-lived.
+/// A consistent view. It keeps only its own buffers and tables alive.
 pub(crate) struct Moment {
-    pub(crate) tree: Tree,
-    /// The view contains the writes below this number.
-    pub(crate) seqno: SeqNo,
-    pub(crate) layout: Arc<Layout>,
+    /// Adjacent trees in ascending order. There is usually one.
+    parts: Vec<(Arc<Tree>, Contents)>,
 }
 
 impl Moment {
-    pub(crate) fn get(&self, logical: &Slice) -> io::Result<Option<Slice>> {
-        self.tree.get(self.layout.stored_key(logical), self.seqno).map_err(classify)
+    pub(crate) const fn new(parts: Vec<(Arc<Tree>, Contents)>) -> Moment {
+        Moment { parts }
     }
 
-    /// The result may outlive the view, and keeps only the memtables and tables of this moment.
-    pub(crate) fn scan(&self, spans: &[Span], direction: Direction) -> Pairs {
-        let extents = spans.iter().flat_map(|span| self.layout.within(span));
-        let cursors: Vec<_> = extents.map(|extent| self.tree.range(extent.stored(), self.seqno, None)).collect();
+    pub(crate) fn contents(&self) -> impl Iterator<Item = &Contents> {
+        self.parts.iter().map(|(_, contents)| contents)
+    }
 
-        let pairs = cursors.into_iter().flatten().map(|entry| {
-            let (key, value) = entry.into_inner().map_err(classify)?;
-            Ok((Slice::new(keys::without_area(&key)), value))
-        });
-        directed(pairs, direction)
+    #[inline]
+    pub(crate) fn get(&self, key: &Slice) -> io::Result<Option<Slice>> {
+        let index = self.parts.partition_point(|(tree, _)| keys::compare(&tree.span.end, key).is_le());
+        let Some((_, contents)) = self.parts.get(index) else { return Ok(None) };
+
+        Ok(contents.find(key)?.and_then(|(_, value)| value))
+    }
+
+    /// `spans` must be in ascending order. The result may outlive the view.
+    pub(crate) fn scan(&self, spans: &[Span], direction: Direction) -> Pairs {
+        let mut scans = Vec::with_capacity(1);
+        for span in spans {
+            for (tree, contents) in &self.parts {
+                scans.extend(
+                    keys::intersection(span, &tree.span).map(|span| TreeScan::new(tree, contents, span, direction)),
+                );
+            }
+        }
+
+        if direction == Direction::Backward {
+            scans.reverse();
+        }
+        scans.into_iter().flatten()
     }
 
     pub(crate) fn pairs(&self, span: &Span) -> Pairs {
@@ -43,38 +63,60 @@ impl Moment {
     }
 }
 
-pub(crate) fn directed<'a, T>(
-    items: impl DoubleEndedIterator<Item = T> + Send + 'a,
+/// Returns the pairs of one tree, and reports to that tree what has made the scan slow.
+pub(crate) struct TreeScan {
+    entries: Merge,
+    tree: Arc<Tree>,
+    runs: Runs,
+    span: Span,
     direction: Direction,
-) -> Box<dyn Iterator<Item = T> + Send + 'a> {
-    match direction {
-        Direction::Forward => Box::new(items),
-        Direction::Backward => Box::new(items.rev()),
+}
+
+impl TreeScan {
+    fn new(tree: &Arc<Tree>, contents: &Contents, span: Span, direction: Direction) -> TreeScan {
+        let seeks = contents.runs.iter().filter(|run| !run.overlapping(&span).is_empty()).count();
+        if seeks > 1 {
+            tree.note_extra_seeks(seeks - 1);
+        }
+
+        let entries = contents.scan(&span, direction);
+        TreeScan { entries, tree: Arc::clone(tree), runs: Arc::clone(&contents.runs), span, direction }
+    }
+
+    /// Returns the next pair after a deleted key.
+    fn skip_deletions(&mut self, first: &Slice) -> io::Result<Option<Pair>> {
+        let mut count = 1;
+        let pair = loop {
+            match self.entries.next().transpose()? {
+                Some((_, None)) => count += 1,
+                Some((key, Some(value))) => break Some((key, value)),
+                None => break None,
+            }
+        };
+
+        if count >= TRIMMED_KEYS_MIN {
+            let next = pair.as_ref().map(|(key, _)| key);
+            let deleted = match self.direction {
+                Direction::Forward => Slice::new(first)..Slice::new(next.unwrap_or(&self.span.end)),
+                Direction::Backward => {
+                    next.map_or(self.span.start.clone(), |key| keys::successor(key))..keys::successor(first)
+                }
+            };
+            self.tree.trim(&deleted, &self.runs);
+        }
+        Ok(pair)
     }
 }
 
-/// The latest view, and the earlier views that readers still use.
-pub(crate) struct Moments {
-    latest: Arc<Moment>,
-    earlier: Vec<Weak<Moment>>,
-}
+impl Iterator for TreeScan {
+    type Item = io::Result<Pair>;
 
-impl Moments {
-    pub(crate) fn new(first: Moment) -> Moments {
-        Moments { latest: Arc::new(first), earlier: Vec::new() }
-    }
-
-    pub(crate) fn latest(&self) -> Arc<Moment> {
-        Arc::clone(&self.latest)
-    }
-
-    pub(crate) fn push(&mut self, moment: Moment) {
-        self.earlier.push(Arc::downgrade(&self.latest));
-        self.latest = Arc::new(moment);
-        self.earlier.retain(|moment| moment.strong_count() > 0);
-    }
-
-    pub(crate) fn oldest_seqno(&self) -> SeqNo {
-        self.earlier.iter().find_map(Weak::upgrade).map_or(self.latest.seqno, |moment| moment.seqno)
+    #[inline]
+    fn next(&mut self) -> Option<io::Result<Pair>> {
+        match self.entries.next()? {
+            Ok((key, Some(value))) => Some(Ok((key, value))),
+            Ok((key, None)) => self.skip_deletions(&key).transpose(),
+            Err(error) => Some(Err(error)),
+        }
     }
 }

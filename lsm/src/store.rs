@@ -3,15 +3,16 @@
 use crate::background::{Background, RETRY_PAUSE};
 use crate::changes::Changes;
 use crate::command_log::CommandLog;
+use crate::config::LsmConfig;
 use crate::engine::Engine;
 use crate::error::{is_corrupt, is_local, is_no_space, is_shortage, panic_message, reword};
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX};
-use crate::transaction::{Rules, Transaction, View, clear, copy_pair};
+use crate::transaction::{Rules, Transaction, View, copy_pair};
 use crate::transfer::{Sink, Source};
 use raftyard_cluster::{
-    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, Space,
-    StoreErrorKind, WriteBatch, checksum_of,
+    Direction, KeyRange, PairVisitor, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size,
+    Space, StoreErrorKind, WriteBatch, checksum_of,
 };
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
@@ -24,21 +25,6 @@ type Apply = dyn Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Se
 type Query = dyn Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync;
 type IsShort = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
 type UnitLength = dyn Fn(&[u8]) -> Option<usize> + Send + Sync;
-
-/// The settings of an [`LsmStore`]. They may differ between nodes and between starts.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct LsmConfig {
-    /// The size of the cache for blocks, indexes and filters. Reads are fastest if it has at least 1% of the node's
-    /// data. Default: 16 MiB.
-    pub cache_bytes: u64,
-}
-
-impl Default for LsmConfig {
-    fn default() -> LsmConfig {
-        LsmConfig { cache_bytes: 16 << 20 }
-    }
-}
 
 /// Holds all partitions of a node in one directory. Clones share the store, and dropping the last clone closes it.
 #[derive(Clone)]
@@ -88,10 +74,10 @@ impl LsmStore {
             let remedy = if is_corrupt(&error) { "; check the disk, and replace this node" } else { "" };
             reword(&error, format!("cannot open the store in {}: {error}{remedy}", directory.display()))
         };
-        let engine = Arc::new(Engine::open(directory, config.cache_bytes).map_err(explain)?);
+        let engine = Arc::new(Engine::open(directory, config).map_err(explain)?);
 
         Ok(LsmStore {
-            _background: Arc::new(Background::start(&engine)?),
+            _background: Arc::new(Background::start(&engine, config.compaction_threads)?),
             engine,
             apply: Arc::new(apply),
             query: Arc::new(query),
@@ -122,7 +108,7 @@ impl fmt::Debug for LsmStore {
 
 impl PartitionStore for LsmStore {
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
-        self.engine.moment().pairs(&keys::record_span()).map(|pair| pair.map(copy_pair)).collect()
+        self.engine.forest.records().pairs(&keys::record_span()).map(|pair| pair.map(copy_pair)).collect()
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
@@ -133,8 +119,12 @@ impl PartitionStore for LsmStore {
         true
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        true
+    }
+
     /// A failed sync is permanent. This therefore waits for descriptors and memory, and for disk space if another writer
-    /// has taken the reserve.
+    /// has taken the reserve. A failed fsync is not retried.
     fn sync(&self) -> io::Result<()> {
         loop {
             match self.engine.sync() {
@@ -157,7 +147,8 @@ impl PartitionStore for LsmStore {
     }
 
     fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
-        let pairs = self.engine.moment().scan(&[keys::data_span(range)], direction);
+        let span = keys::data_span(range);
+        let pairs = self.engine.forest.moment(&span).scan(&[span], direction);
 
         for pair in pairs {
             let (key, value) = pair?;
@@ -182,11 +173,24 @@ impl PartitionStore for LsmStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
-        estimate::measure(&self.engine, &keys::data_span(range))
+        let span = keys::data_span(range);
+        estimate::measure(&self.engine.forest.moment(&span), &span)
     }
 
     fn has_data(&self, range: &KeyRange) -> io::Result<bool> {
-        Ok(self.engine.moment().pairs(&keys::data_span(range)).next().transpose()?.is_some())
+        let span = keys::data_span(range);
+        Ok(self.engine.forest.moment(&span).pairs(&span).next().transpose()?.is_some())
+    }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.engine.known_damage(&keys::data_span(range))
+    }
+
+    /// A replica knows a leader only if a peer has accepted this node, or if the node needs no peer.
+    fn on_event(&self, event: &PartitionEvent) {
+        if matches!(event, PartitionEvent::LeaderChanged { leader: Some(_), .. }) {
+            self.engine.allow_conversion();
+        }
     }
 
     fn space(&self) -> io::Result<Option<Space>> {
@@ -212,7 +216,7 @@ impl Batch<'_> {
         self.log.start(&self.changes);
 
         let view = View::new(engine, &mut self.changes, command.range, rules);
-        let mut transaction = Transaction { view, engine, log: &mut self.log };
+        let mut transaction = Transaction { view, log: &mut self.log };
 
         let result =
             catch_unwind(AssertUnwindSafe(|| (self.store.apply)(command, &mut transaction))).unwrap_or_else(|panic| {
@@ -246,9 +250,18 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
-        self.log.start(&self.changes);
-        clear(&self.store.engine, &mut self.changes, &mut self.log, range);
+        let span = keys::data_span(range);
+
+        // The deletion of single keys would keep a corrupt table, and would need space on a full disk.
+        if !span.is_empty() {
+            self.changes.writes.extract_if(span.clone(), |_, _| true).for_each(drop);
+            self.changes.cleared.push(span);
+        }
         Ok(())
+    }
+
+    fn written_bytes(&self) -> usize {
+        self.log.written_bytes as usize
     }
 
     fn commit(mut self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {

@@ -1,10 +1,10 @@
 //! The access that a command or a query has to the keys of its partition.
 
+use crate::buffer::entry_bytes;
 use crate::changes::Changes;
 use crate::command_log::CommandLog;
 use crate::engine::Engine;
-use crate::error::{duplicate, panic_message};
-use crate::estimate;
+use crate::error::{duplicate, store_panic};
 use crate::keys::{self, KEY_BYTES_MAX, Span};
 use crate::moment::{Moment, Pair};
 use lsm_tree::Slice;
@@ -12,13 +12,13 @@ use raftyard_cluster::{Direction, KeyRange, StoreErrorKind};
 use raftyard_node::Bytes;
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::{fmt, io};
 
 /// Maximum length of a value.
 pub const VALUE_BYTES_MAX: usize = 256 << 20;
-/// A range of up to this size is deleted key by key, so that small deletions do not enlarge the layout.
-const SMALL_RANGE_BYTES: u64 = 128 << 10;
+/// A range of up to this size is deleted key by key, so that small deletions do not divide the pieces of a tree.
+const SMALL_RANGE_BYTES: u64 = 32 << 10;
 const BEYOND_PARTITION: &str = "the request reaches beyond its partition; keep keys that belong together in one unit \
     with with_unit_length, or stay within the request's range";
 
@@ -27,7 +27,7 @@ const BEYOND_PARTITION: &str = "the request reaches beyond its partition; keep k
 /// After an error of any method, the request fails even if your function ignores that error. A result is therefore
 /// never based on only a part of the data.
 pub struct View<'a> {
-    moment: Arc<Moment>,
+    moment: Moment,
     changes: &'a mut Changes,
     range: &'a KeyRange,
     rules: Rules,
@@ -84,7 +84,8 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn new(engine: &Engine, changes: &'a mut Changes, range: &'a KeyRange, rules: Rules) -> View<'a> {
-        View { moment: engine.moment(), changes, range, rules, failure: OnceLock::new(), mistake: OnceLock::new() }
+        let moment = engine.forest.partition(&keys::data_span(range));
+        View { moment, changes, range, rules, failure: OnceLock::new(), mistake: OnceLock::new() }
     }
 
     /// Returns the result of the application's function, unless one of its calls has failed. The outer error is a
@@ -147,7 +148,7 @@ impl<'a> View<'a> {
 #[inline]
 fn guard<T>(failure: &OnceLock<io::Error>, run: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-        failure.get_or_init(|| io::Error::other(format!("the store has panicked: {}", panic_message(&*panic))));
+        failure.get_or_init(|| store_panic(&*panic));
         resume_unwind(panic)
     })
 }
@@ -162,7 +163,6 @@ impl fmt::Debug for View<'_> {
 /// earlier commands.
 pub struct Transaction<'a> {
     pub(crate) view: View<'a>,
-    pub(crate) engine: &'a Engine,
     pub(crate) log: &'a mut CommandLog,
 }
 
@@ -199,7 +199,9 @@ impl Transaction<'_> {
             self.view.reject(BEYOND_PARTITION);
         } else if let Some(range) = self.view.range.intersection(range) {
             self.log.hash_deletion(&range);
-            guard(&self.view.failure, || clear(self.engine, self.view.changes, self.log, &range));
+            guard(&self.view.failure, || {
+                clear(&self.view.moment, self.view.changes, self.log, keys::data_span(&range))
+            });
         }
     }
 
@@ -231,25 +233,28 @@ pub(crate) fn copy_pair((key, value): Pair) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(keys::without_tag(&key)), Bytes::copy_from_slice(&value))
 }
 
-/// Adds the deletion of a range to `changes`. This also works if the range is corrupt.
-pub(crate) fn clear(engine: &Engine, changes: &mut Changes, log: &mut CommandLog, range: &KeyRange) {
-    let span = keys::data_span(range);
+/// Adds the deletion of a span to `changes`. This also works if the span is corrupt.
+fn clear(moment: &Moment, changes: &mut Changes, log: &mut CommandLog, span: Span) {
     if span.is_empty() {
         return;
     }
 
     log.note_removed(changes.writes.extract_if(span.clone(), |_, _| true));
-    match keys_if_few(engine, &span) {
+    match keys_if_few(moment, &span) {
         Some(keys) => keys.into_iter().for_each(|key| log.insert(changes, key, None)),
-        None => changes.replaced.push((span, None)),
+        None => changes.cleared.push(span),
     }
 }
 
 /// Returns the committed keys of a span, if the span is small and readable.
-fn keys_if_few(engine: &Engine, span: &Span) -> Option<Vec<Slice>> {
-    if estimate::scanned_bytes(engine, span, SMALL_RANGE_BYTES).ok()? > SMALL_RANGE_BYTES {
-        return None;
-    }
+fn keys_if_few(moment: &Moment, span: &Span) -> Option<Vec<Slice>> {
+    let mut bytes = 0;
 
-    engine.moment().pairs(span).map(|pair| pair.ok().map(|(key, _)| key)).collect()
+    let small_key = |pair: io::Result<Pair>| {
+        let (key, value) = pair.ok()?;
+        bytes += entry_bytes(&key, Some(&value));
+        // Without a copy, the key would keep its whole block in memory.
+        (bytes <= SMALL_RANGE_BYTES).then(|| Slice::new(&key))
+    };
+    moment.pairs(span).map(small_key).collect()
 }

@@ -3,13 +3,15 @@
 //! A snapshot is the sorted list of a range's pairs. Each key and each value follows its length, which has four bytes
 //! in little-endian order. Backups and checksums consist of these bytes, so the format must never change.
 
-use crate::changes::{Changes, entry_bytes};
-use crate::command_log::CommandLog;
-use crate::engine::{Engine, StagedArea};
+use crate::buffer::entry_bytes;
+use crate::changes::Changes;
+use crate::engine::Engine;
 use crate::error::duplicate;
-use crate::keys::{self, KEY_BYTES_MAX};
+use crate::keys::{self, Entry, KEY_BYTES_MAX};
 use crate::moment::Pairs;
-use crate::transaction::{VALUE_BYTES_MAX, clear};
+use crate::run::{Piece, Run};
+use crate::transaction::VALUE_BYTES_MAX;
+use crate::writer::{TABLE_BYTES, TableWriter};
 use lsm_tree::Slice;
 use raftyard_cluster::{KeyRange, PartitionSink, RecordChange};
 use raftyard_node::Bytes;
@@ -17,10 +19,10 @@ use raftyard_node::machine::SnapshotSource;
 use std::sync::Arc;
 use std::{io, mem};
 
-/// A sink writes its pairs to a staged area in steps of this size. A smaller snapshot is an ordinary batch.
-const STEP_BYTES: u64 = 256 << 10;
-/// A sink flushes the memtables at this size, which limits its memory and leaves capacity for commands.
-const UNFLUSHED_BYTES_MAX: u64 = 8 << 20;
+/// A larger snapshot goes directly into new tables, so it is written once. A smaller snapshot is an ordinary batch.
+const BATCH_BYTES_MAX: u64 = TABLE_BYTES / 32;
+/// A sink parses a chunk in parts of this size, which bounds its copy of that chunk.
+const PARSED_BYTES: usize = 256 << 10;
 
 pub(crate) struct Source {
     pairs: Pairs,
@@ -31,7 +33,8 @@ pub(crate) struct Source {
 
 impl Source {
     pub(crate) fn new(engine: &Arc<Engine>, range: &KeyRange) -> Source {
-        Source { pairs: engine.moment().pairs(&keys::data_span(range)), failure: None, _engine: Arc::clone(engine) }
+        let span = keys::data_span(range);
+        Source { pairs: engine.forest.moment(&span).pairs(&span), failure: None, _engine: Arc::clone(engine) }
     }
 }
 
@@ -63,9 +66,13 @@ pub(crate) struct Sink {
     range: KeyRange,
     /// The start of a pair whose rest has not arrived yet.
     incomplete: Vec<u8>,
-    pending: Changes,
+    last_key: Option<Slice>,
+    /// The pairs of the next table. The engine's writer cannot move between threads, so a table is written in one call.
+    pending: Vec<Entry>,
     pending_bytes: u64,
-    staged: Option<StagedArea>,
+    pieces: Vec<Arc<Piece>>,
+    /// Some pairs are lost after an error, so the sink must never finish.
+    failure: Option<io::Error>,
 }
 
 impl Sink {
@@ -74,9 +81,11 @@ impl Sink {
             engine: Arc::clone(engine),
             range: range.clone(),
             incomplete: Vec::new(),
-            pending: Changes::default(),
+            last_key: None,
+            pending: Vec::new(),
             pending_bytes: 0,
-            staged: None,
+            pieces: Vec::new(),
+            failure: None,
         }
     }
 
@@ -85,28 +94,32 @@ impl Sink {
             return Err(invalid("has a key outside its range"));
         }
 
-        self.pending.writes.insert(keys::data_key(key), Some(Slice::new(value)));
-        self.pending_bytes += entry_bytes(key, value);
-        if self.pending_bytes < STEP_BYTES {
-            return Ok(());
+        let key = keys::data_key(key);
+        if self.last_key.replace(key.clone()).is_some_and(|last| last >= key) {
+            return Err(invalid("has keys that are not in ascending order"));
         }
 
-        let staged = self.staged.get_or_insert_with(|| self.engine.stage());
-        self.engine.write_staged(staged.area, mem::take(&mut self.pending))?;
+        self.pending_bytes += entry_bytes(&key, Some(value));
+        self.pending.push((key, Some(Slice::new(value))));
+        if self.pending_bytes >= TABLE_BYTES { self.write_table() } else { Ok(()) }
+    }
+
+    fn write_table(&mut self) -> io::Result<()> {
+        self.engine.convert()?;
+
+        let mut writer = TableWriter::new(&self.engine.folder);
+        writer.begin_part(&keys::data_span(&self.range))?;
+        self.pending.drain(..).try_for_each(|(key, value)| writer.add(key, value).map(drop))?;
+
         self.pending_bytes = 0;
-
-        if self.engine.state().unflushed_bytes() >= UNFLUSHED_BYTES_MAX {
-            self.engine.flush()?;
-        }
+        self.pieces.extend(writer.finish()?.into_iter().flatten());
         Ok(())
     }
-}
 
-impl PartitionSink for Sink {
-    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+    fn parse(&mut self, chunk: &[u8]) -> io::Result<()> {
         let mut bytes = mem::take(&mut self.incomplete);
 
-        for part in chunk.chunks(STEP_BYTES as usize) {
+        for part in chunk.chunks(PARSED_BYTES) {
             bytes.extend_from_slice(part);
 
             let mut rest = &bytes[..];
@@ -124,19 +137,33 @@ impl PartitionSink for Sink {
         Ok(())
     }
 
+    fn check(&self) -> io::Result<()> {
+        self.failure.as_ref().map_or(Ok(()), |error| Err(duplicate(error)))
+    }
+}
+
+impl PartitionSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.check()?;
+        self.parse(chunk).inspect_err(|error| self.failure = Some(duplicate(error)))
+    }
+
     fn finish(mut self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        self.check()?;
         if !self.incomplete.is_empty() {
             return Err(invalid("ends inside a pair"));
         }
 
-        let mut changes = Changes::default();
-        match &self.staged {
-            Some(staged) => changes.replaced.push((keys::data_span(replaced), Some(staged.area))),
-            None => clear(&self.engine, &mut changes, &mut CommandLog::default(), replaced),
+        if self.pending_bytes > BATCH_BYTES_MAX || !self.pieces.is_empty() {
+            self.write_table()?;
         }
 
-        changes.writes.append(&mut self.pending.writes);
+        let mut changes = Changes { ingested: Run::new(self.pieces), ..Changes::default() };
+        changes.cleared.extend(Some(keys::data_span(replaced)).filter(|span| !span.is_empty()));
+        changes.writes.extend(self.pending);
         changes.write_records(records);
+
+        self.engine.forest.align(&keys::data_span(&self.range));
         self.engine.commit(changes)
     }
 }

@@ -2,8 +2,9 @@
 """Upgrades three processes of the previous release, one at a time, first for a `Cluster` and then for the server.
 
 Clients append unique tokens to a few keys all the time, and the `Cluster` also splits and merges its partitions. One
-node is rolled back on the way. Fails if an acknowledged write is lost, if a rejected write is applied, if any write is
-applied twice, or if the cluster stops making progress.
+node of the server is rolled back on the way. A node of the `Cluster` cannot be, because it has converted its `LsmStore`.
+Fails if an acknowledged write is lost, if a rejected write is applied, if any write is applied twice, or if the cluster
+stops making progress.
 """
 
 import argparse
@@ -39,6 +40,8 @@ type Outcome = Literal["acknowledged", "rejected", "unknown"]
 class Product(Protocol):
     """Three nodes of one program. Node 1 has the index 0."""
 
+    can_roll_back: bool
+
     def start(self, index: int, programs: Path) -> None: ...
 
     def stop(self, index: int, is_killed: bool) -> None: ...
@@ -56,6 +59,8 @@ class Product(Protocol):
 
 class Ranges:
     """A `Cluster`, in the example database."""
+
+    can_roll_back = False
 
     def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
         self.nodes = [Node(Path(), number, home / str(number), cleanup) for number in range(1, NODES + 1)]
@@ -104,6 +109,8 @@ class Ranges:
 
 class Server:
     """A cluster of `raftyard serve`."""
+
+    can_roll_back = True
 
     def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
         self.home = home
@@ -255,7 +262,8 @@ def upgrade(product: Product, old: Path, new: Path) -> None:
         load.wait_for_progress("start the previous release")
         restart(0, new, "upgrade", is_killed=False)
         restart(1, new, "upgrade", is_killed=True)
-        restart(0, old, "roll back", is_killed=True)
+        if product.can_roll_back:
+            restart(0, old, "roll back", is_killed=True)
         restart(0, new, "upgrade", is_killed=True)
         restart(2, new, "upgrade", is_killed=False)
 

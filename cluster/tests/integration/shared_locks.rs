@@ -6,7 +6,8 @@
 use crate::observed::ObservedStore;
 use crate::{identity, settled};
 use futures_util::future::try_join_all;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, PartitionStore, Request};
+use raftyard_lsm::{LsmStore, Transaction};
 use raftyard_node::entries::LogPosition;
 use raftyard_node::service::block_on;
 use raftyard_node::settings::Durability;
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -38,8 +40,8 @@ const EXEMPT_FILES: [&str; 3] =
 const UNCOUNTED: &[(&str, &[&str])] = &[
     (".lock()", &["runtime::sync*"]),
     ("Mutex::lock", &[]),
-    // The last two modules lock files.
-    (".try_lock()", &["runtime::sync", "node::store::files", "cluster::backup::partial"]),
+    // The last three modules lock files.
+    (".try_lock()", &["runtime::sync", "node::store::files", "cluster::backup::partial", "lsm::directory"]),
     ("RwLock", &["cluster::addresses"]),
     ("parking_lot", &[]),
     ("dashmap", &[]),
@@ -83,7 +85,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
 fn the_paths_of_requests_use_only_counted_locks() {
     let mut violations = Vec::new();
 
-    for package in ["runtime", "node", "cluster"] {
+    for package in ["runtime", "node", "cluster", "lsm"] {
         for source in read_sources(&format!("{}/../{package}", env!("CARGO_MANIFEST_DIR")), "crate") {
             let module = format!("{package}::{}", source.name());
             let covers = |pattern: &&str| {
@@ -130,7 +132,8 @@ fn child_process() {
         ("StateMachine", shared_by_groups(|builder| builder.open(|_| Nothing::default()).unwrap())),
         ("Store", shared_by_groups(|builder| builder.open_store(Arc::new(Nothing::default())).unwrap())),
         ("Store with placement_cores", shared_by_groups(open_aligned)),
-        ("Cluster", shared_by_partitions()),
+        ("Cluster", shared_by_partitions(|_| ObservedStore { has_concurrent_batches: true, ..Default::default() })),
+        ("Cluster on LsmStore", shared_by_partitions(open_lsm_store)),
     ];
     assert!(shared.iter().all(|(_, callers)| callers.is_empty()), "the cores share these locks: {shared:#?}");
 }
@@ -159,7 +162,16 @@ fn shared_by_groups(open: fn(NodeBuilder) -> Node) -> BTreeSet<String> {
     shared
 }
 
-fn shared_by_partitions() -> BTreeSet<String> {
+fn open_lsm_store(directory: PathBuf) -> LsmStore {
+    let append = |command: Request<'_>, transaction: &mut Transaction<'_>| {
+        let old = transaction.get(command.key)?.unwrap_or_default();
+        transaction.put(command.key, [&old[..], command.data].concat()).map(|()| Bytes::new())
+    };
+
+    LsmStore::open(directory, append, |query, view| Ok(view.get(query.key)?.unwrap_or_default())).unwrap()
+}
+
+fn shared_by_partitions<S: PartitionStore>(open_store: fn(PathBuf) -> S) -> BTreeSet<String> {
     let hosts = Hosts::new();
     let keys = ["a", "b", "c", "d", "e", "f"];
     let mut config = ClusterConfig::new([1, 2].map(|id| NodeSpec::new(NodeId(id), hosts.address(id))));
@@ -169,7 +181,7 @@ fn shared_by_partitions() -> BTreeSet<String> {
     config.partitions.poll_interval *= 2;
 
     let nodes = [(1, ReadMode::Index), (2, ReadMode::Follower)].map(|(id, read_mode)| {
-        let store = ObservedStore { has_concurrent_batches: true, ..ObservedStore::default() };
+        let store = open_store(hosts.directory.path().join(format!("store-{id}")));
         config.partitions.read_mode = read_mode;
         Cluster::open(hosts.builder(id), config.clone(), store).unwrap()
     });
@@ -225,7 +237,8 @@ fn busy_locks(round: &dyn Fn()) -> BTreeMap<usize, Usage> {
 
     let mut mutexes = BTreeMap::<usize, Usage>::new();
     for (acquisition, count) in count_during(&mut || (0..ROUNDS).for_each(|_| round())) {
-        let is_background = acquisition.thread == "raftyard-cluster" || acquisition.thread.starts_with("blocking");
+        let is_background =
+            ["raftyard-cluster", "blocking", "lsm-"].iter().any(|name| acquisition.thread.starts_with(name));
         if !is_background && !EXEMPT_FILES.contains(&acquisition.caller.file()) {
             let usage = mutexes.entry(acquisition.mutex).or_default();
             usage.count += count;

@@ -5,7 +5,7 @@ use raftyard_cluster::conformance::Fixture;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 
-/// The command's last digit selects the operation. Some values are large enough to make a snapshot use a staged area.
+/// The command's last digit selects the operation. Some values are large enough to make a snapshot write tables.
 fn apply(Request { key, data, .. }: Request<'_>, transaction: &mut Transaction<'_>) -> io::Result<Bytes> {
     let old = transaction.get(key)?.unwrap_or_default();
 
@@ -31,9 +31,9 @@ fn the_store_follows_the_storage_contract() {
         Ok(store)
     };
 
-    // Unsynced writes are only in memory, so they are lost if the store cannot flush while it closes.
+    // Unsynced writes are only in memory, so they are lost if the store cannot write while it closes.
     let lose_power = move |path: &Path| {
-        fail_flushes(&lock(&engines)[path].upgrade().unwrap(), Some(io::ErrorKind::Other));
+        fail_writes(&lock(&engines)[path].upgrade().unwrap(), Some(io::ErrorKind::Other));
         Ok(())
     };
 

@@ -1,25 +1,27 @@
-//! Checks the estimates, and that the space of deleted data returns.
+//! Checks the estimates, the costs of compactions, and that the space of deleted data returns.
 
 use super::*;
-use crate::collector::EXTENTS_TOLERATED;
+use crate::collector::SMALL_PIECES_MAX;
+use crate::run::Run;
 use raftyard_testkit::wait_until;
 
-fn extent_count(store: &LsmStore) -> usize {
-    store.engine.moment().layout.extents().len()
+fn piece_count(store: &LsmStore) -> u64 {
+    runs(store, &KeyRange::default()).iter().map(|run| run.pieces().len() as u64).sum()
 }
 
 #[test]
 fn an_idle_store_frees_the_space_of_each_kind_of_deletion() {
-    let deletions: [fn(&LsmStore); 3] = [
+    let deletions: [fn(&LsmStore); 4] = [
         |store| clear(store, 50..500),
         |store| delete(store, 50..500),
+        |store| (50..500).step_by(50).for_each(|start| clear(store, start..start + 50)),
         |store| receive(store, &range(0..500), &numbered(0..50)).finish(&range(0..500), &[]).unwrap(),
     ];
 
     for deletion in deletions {
         let (directory, store) = new_store();
         put(&store, 0..500);
-        store.engine.flush().unwrap();
+        flush(&store);
 
         deletion(&store);
         wait_until("the space is free", || table_bytes(&directory) < 140 * VALUE_BYTES);
@@ -28,15 +30,39 @@ fn an_idle_store_frees_the_space_of_each_kind_of_deletion() {
 }
 
 #[test]
-fn a_staged_snapshot_is_collected_only_if_it_is_dropped() {
+fn a_table_of_which_little_is_in_use_is_rewritten() {
     let (directory, store) = new_store();
-    store.engine.flush().unwrap();
+    put(&store, 0..60);
+    flush(&store);
 
-    let [dropped, kept] = [100..600, 0..100].map(|numbers| {
-        let sink = receive(&store, &range(numbers.clone()), &numbered(numbers));
-        store.engine.flush().unwrap();
-        sink
-    });
+    clear(&store, 1..60);
+    wait_until("the space is free", || table_bytes(&directory) < 3 * VALUE_BYTES);
+    assert!(contents(&store).unwrap() == numbered(0..1));
+}
+
+#[test]
+fn the_journal_shrinks_when_its_writes_are_obsolete() {
+    let (directory, store) = new_store();
+    for _ in 0..20 {
+        put(&store, 0..20);
+        store.sync().unwrap();
+    }
+
+    let bytes = || journal_files(&directory).iter().map(|file| file.metadata().unwrap().len()).sum::<u64>();
+    wait_until("the journal is small", || bytes() < 70 * VALUE_BYTES);
+    assert!(table_files(&directory).is_empty());
+
+    crash(store);
+    assert!(contents(&open(directory.path()).unwrap()).unwrap() == numbered(0..20));
+}
+
+#[test]
+fn the_tables_of_a_snapshot_are_deleted_only_if_it_is_dropped() {
+    let (directory, store) = new_store();
+
+    let [dropped, kept] =
+        [100..600, 0..100].map(|numbers| receive(&store, &range(numbers.clone()), &numbered(numbers)));
+    assert!(table_bytes(&directory) > 400 * VALUE_BYTES);
     drop(dropped);
     wait_until("the space is free", || table_bytes(&directory) < 200 * VALUE_BYTES);
 
@@ -45,47 +71,112 @@ fn a_staged_snapshot_is_collected_only_if_it_is_dropped() {
 }
 
 #[test]
-fn views_and_snapshots_keep_their_data_while_it_is_collected() {
+fn views_and_snapshots_keep_only_the_tables_of_their_own_partition() {
     let (directory, store) = new_store();
-    put(&store, 0..200);
-    store.engine.flush().unwrap();
+    put_in(&store, &range(0..200), 0..200);
+    put_in(&store, &range(200..900), 200..900);
+    flush(&store);
 
-    let all = KeyRange::default();
-    let mut snapshot = store.snapshot(&all).unwrap();
-    run(&store, &all, |view| {
-        clear(&store, 0..200);
-        let is_small = |table: &lsm_tree::Table| table.metadata.file_size < VALUE_BYTES;
-        wait_until("the table is dropped", || store.engine.tables.all().iter().all(is_small));
-
-        store.engine.refresh();
+    let mut snapshot = store.snapshot(&range(0..200)).unwrap();
+    run(&store, &range(0..200), |view| {
+        clear(&store, 0..900);
+        wait_until("the neighbour's space is free", || table_bytes(&directory) < 300 * VALUE_BYTES);
         assert_eq!(view.get(key(7)).unwrap(), Some(value(7)));
     });
-
-    store.engine.refresh();
     assert!(snapshot.next(usize::MAX).unwrap().unwrap().ends_with(&value(199)));
 
-    wait_until("the trash has the table", || !store.engine.tables.trash().is_empty());
-
     drop(snapshot);
-    wait_until("the space is free", || table_bytes(&directory) < 40 * VALUE_BYTES);
-    wait_until("the trash is empty", || store.engine.tables.trash().is_empty());
+    wait_until("the space is free", || table_files(&directory).is_empty());
 }
 
 #[test]
-fn many_range_deletions_leave_a_small_layout() {
+fn many_range_deletions_leave_few_pieces() {
     let (_directory, store) = new_store();
-    put(&store, 0..20);
-    (0..200).for_each(|number| clear(&store, number..number + 1));
-    assert_eq!(extent_count(&store), 1);
+    let write =
+        |transaction: &mut Transaction<'_>| (0..400).for_each(|number| transaction.put(key(number), "").unwrap());
+    run(&store, &KeyRange::default(), write);
+    flush(&store);
 
-    let starts = (1..=EXTENTS_TOLERATED as u32).map(|number| number * 100);
-    for start in starts.clone() {
+    let delete_range = |number| {
+        run(&store, &KeyRange::default(), |transaction| transaction.delete_range(&range(number..number + 1)));
+    };
+    (0..200).step_by(2).for_each(delete_range);
+    assert_eq!(piece_count(&store), 1);
+
+    (200..400).step_by(2).for_each(|number| clear(&store, number..number + 1));
+    wait_until("the pieces are joined", || piece_count(&store) <= SMALL_PIECES_MAX);
+    assert!(contents(&store).unwrap().into_iter().map(|(key, _)| key).eq((1..400).step_by(2).map(key)));
+}
+
+#[test]
+fn a_split_and_a_merge_write_no_table_and_small_partitions_share_one() {
+    let (directory, store) = new_store();
+    for number in 0..500 {
+        run(&store, &range(number..number + 1), |transaction| transaction.put(key(number), "value").unwrap());
+    }
+    flush(&store);
+    let tables = table_files(&directory);
+
+    for partition in [range(0..500), range(0..250), range(250..500)] {
+        assert_eq!(store.read(Request::new(&partition.start, &Bytes::new(), &partition)).unwrap(), "value");
+        assert!(store.engine.forest.trees(&data_span(&partition))[0].span == data_span(&partition));
+    }
+    assert_eq!(tables.len(), 1);
+    assert_eq!(contents(&store).unwrap().len(), 500);
+}
+
+#[test]
+fn ascending_keys_are_written_once() {
+    let (directory, store) = new_store();
+    let mut flushed = std::collections::BTreeSet::new();
+
+    for start in (0..400).step_by(50) {
         put(&store, start..start + 50);
-        clear(&store, start + 1..start + 50);
+        flush(&store);
+        flushed.extend(table_files(&directory));
     }
 
-    wait_until("the extents are joined", || extent_count(&store) <= EXTENTS_TOLERATED);
-    assert!(contents(&store).unwrap() == numbered(starts));
+    wait_until("the runs are merged", || runs(&store, &KeyRange::default()).len() < 4);
+    assert_eq!(flushed.len(), 8);
+    assert_eq!(flushed, table_files(&directory).into_iter().collect());
+}
+
+#[test]
+fn the_head_of_a_queue_passes_few_deleted_keys() {
+    for is_flushed in [false, true] {
+        let (_directory, store) = new_store();
+        let all = KeyRange::default();
+        run(&store, &all, |transaction| (0..9000).for_each(|number| transaction.put(key(number), "item").unwrap()));
+        if is_flushed {
+            flush(&store);
+        }
+
+        for number in 0..2000 {
+            run(&store, &all, |transaction| {
+                let (head, _) = transaction.scan(&all, Direction::Forward).next().unwrap().unwrap();
+                assert_eq!(head, key(number));
+                transaction.delete(head).unwrap();
+            });
+        }
+
+        let tree = store.engine.forest.trees(&data_span(&all)).remove(0);
+        let entries = tree.contents().unwrap().scan(&tree.span, Direction::Forward);
+        assert!(entries.take_while(|entry| entry.as_ref().unwrap().1.is_none()).count() <= 128);
+    }
+}
+
+#[test]
+fn frequent_scans_get_a_single_run() {
+    let (_directory, store) = new_store();
+    for _ in 0..2 {
+        run(&store, &KeyRange::default(), |transaction| transaction.put(key(0), "value").unwrap());
+        flush(&store);
+    }
+    let count = || runs(&store, &KeyRange::default()).iter().filter(|run| !Run::is_empty(run)).count();
+    assert_eq!(count(), 2);
+
+    (0..1024).for_each(|_| assert_eq!(contents(&store).unwrap().len(), 1));
+    wait_until("the runs are merged", || count() == 1);
 }
 
 #[test]
@@ -103,7 +194,7 @@ fn an_estimate_excludes_overwritten_and_deleted_data() {
         put(&store, 0..800);
         check(600);
 
-        store.engine.flush().unwrap();
+        flush(&store);
         check(600);
     }
 

@@ -1,4 +1,6 @@
-//! Measures the store at the size of a partition, and prints one line `name value` for each figure.
+//! Measures the store, and prints one line `name value` for each figure.
+
+mod nodes;
 
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
@@ -36,10 +38,10 @@ struct Arguments {
     /// The directory for temporary data
     #[arg(long)]
     dir: PathBuf,
-    /// The size of the partition
+    /// The size of the data, which the first four subjects keep in one partition
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     mib: u64,
-    /// The length of each round of the throughput
+    /// The length of each round of the throughput, or of the trickle
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// What to measure
@@ -56,6 +58,10 @@ enum Subject {
     Measure,
     Space,
     Throughput,
+    Bulk,
+    Partitions,
+    Join,
+    Trickle,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -85,6 +91,10 @@ fn run() -> Result<()> {
             Subject::Measure => measure(root.path(), pairs)?,
             Subject::Space => space(root.path(), pairs)?,
             Subject::Throughput => throughput(root.path(), Duration::try_from_secs_f64(seconds)?)?,
+            Subject::Bulk => nodes::bulk(root.path(), pairs)?,
+            Subject::Partitions => nodes::partitions(root.path(), pairs)?,
+            Subject::Join => nodes::join(root.path(), pairs)?,
+            Subject::Trickle => nodes::trickle(root.path(), pairs, Duration::try_from_secs_f64(seconds)?)?,
         }
     }
 
@@ -108,21 +118,21 @@ fn transfer(root: &Path, pairs: u64) -> Result<()> {
 fn send(root: &Path) -> Result<()> {
     let store = open(root)?;
     let mut file = File::create(root.join("snapshot"))?;
-    let before_kib = process_figure("status", "VmRSS:")?;
+    let before_kib = process_figure("self/status", "VmRSS:")?;
 
     let mut source = store.snapshot(&partition())?;
     while let Some(chunk) = source.next(CHUNK_BYTES)? {
         file.write_all(&chunk)?;
     }
 
-    println!("send_mib {:.1}", (process_figure("status", "VmHWM:")? - before_kib) / 1024.0);
+    println!("send_mib {:.1}", (process_figure("self/status", "VmHWM:")? - before_kib) / 1024.0);
     Ok(file.sync_all()?)
 }
 
 fn install(root: &Path) -> Result<()> {
     let store = open(root)?;
     let mut file = BufReader::with_capacity(CHUNK_BYTES, File::open(root.join("snapshot"))?);
-    let before_kib = process_figure("status", "VmRSS:")?;
+    let before_kib = process_figure("self/status", "VmRSS:")?;
 
     let started = Instant::now();
     let mut sink = store.restore(&partition())?;
@@ -137,7 +147,7 @@ fn install(root: &Path) -> Result<()> {
     let finish = finishing.elapsed();
     store.sync()?;
 
-    println!("install_mib {:.1}", (process_figure("status", "VmHWM:")? - before_kib) / 1024.0);
+    println!("install_mib {:.1}", (process_figure("self/status", "VmHWM:")? - before_kib) / 1024.0);
     println!("install_s {:.2}", started.elapsed().as_secs_f64());
     println!("finish_ms {:.2}", finish.as_secs_f64() * 1000.0);
     Ok(())
@@ -149,9 +159,9 @@ fn measure(root: &Path, pairs: u64) -> Result<()> {
     fill(&open(root)?, PARTITION, pairs / 4)?;
     let store = open(root)?;
 
-    let before = process_figure("io", "rchar:")?;
+    let before = process_figure("thread-self/io", "rchar:")?;
     let size = store.measure(&partition())?;
-    let read = process_figure("io", "rchar:")? - before;
+    let read = process_figure("thread-self/io", "rchar:")? - before;
 
     let truth = (pairs * PAIR_BYTES) as f64;
     println!("measure_read_percent {:.2}", read / truth * 100.0);
@@ -293,7 +303,7 @@ fn noise(seed: &[u8], length: u64) -> Bytes {
 }
 
 fn process_figure(file: &str, label: &str) -> Result<f64> {
-    let text = fs::read_to_string(format!("/proc/thread-self/{file}"))?;
+    let text = fs::read_to_string(format!("/proc/{file}"))?;
     let figure = text.split_whitespace().skip_while(|word| *word != label).nth(1);
 
     Ok(figure.ok_or_else(|| format!("the kernel does not report {label}"))?.parse()?)
