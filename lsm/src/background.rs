@@ -31,7 +31,7 @@ impl Background {
     pub(crate) fn start(engine: &Arc<Engine>, compaction_threads: usize) -> io::Result<Background> {
         let mut background = Background { engine: Arc::clone(engine), threads: Vec::new() };
 
-        let flush = |engine: &Engine| repeat(engine, "flush", Duration::MAX, flush_if_needed);
+        let flush = |engine: &Engine| repeat(engine, "flush", IDLE_INTERVAL, flush_if_needed);
         engine.budget.flushers.connect(background.spawn("lsm-flush", compaction_threads / 2, flush)?);
 
         let compact = |engine: &Engine| repeat(engine, "compact", Duration::MAX, compact_if_converted);

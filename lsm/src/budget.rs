@@ -1,7 +1,7 @@
 //! Counts what all trees have in memory, wakes the background threads, and slows down the writers when those threads
 //! fall behind. A commit takes no lock here unless it has to wait.
 
-use crate::error::duplicate;
+use crate::error::{duplicate, is_shortage};
 use crate::lock;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -113,7 +113,11 @@ impl Budget {
     }
 
     pub(crate) fn needs_memory(&self) -> bool {
-        self.buffered_bytes() > self.buffer_bytes_max / 2
+        self.is_flush_due(self.buffered_bytes())
+    }
+
+    pub(crate) const fn is_flush_due(&self, buffered_bytes: u64) -> bool {
+        buffered_bytes > self.buffer_bytes_max / 2
     }
 
     /// Whether the store should sync although no caller has asked, so that the next requested sync is short.
@@ -174,7 +178,7 @@ fn position(value: u64, start: u64, end: u64) -> f64 {
     if value <= start { 0.0 } else { ((value - start) as f64 / (end - start) as f64).min(1.0) }
 }
 
-/// The error of the last attempt of some background work.
+/// The error of the last attempt of some background work. A shortage does not count, so writers wait until it ends.
 #[derive(Default)]
 pub(crate) struct Failure {
     is_set: AtomicBool,
@@ -184,7 +188,7 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn set<T>(&self, result: &io::Result<T>) {
         let mut error = lock(&self.error);
-        *error = result.as_ref().err().map(duplicate);
+        *error = result.as_ref().err().filter(|error| !is_shortage(error)).map(duplicate);
         self.is_set.store(error.is_some(), Ordering::Relaxed);
     }
 

@@ -39,7 +39,7 @@ pub(crate) fn collect(engine: &Engine) -> io::Result<()> {
         has_changed |= may_have_garbage;
     }
 
-    if has_changed || engine.folder.has_found_damage() {
+    if has_changed || engine.folder.has_damage() {
         retire_sparse_tables(&trees);
     }
     engine.compactors.notify();

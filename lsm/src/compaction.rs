@@ -6,6 +6,7 @@
 use crate::contents::scan_runs;
 use crate::engine::Engine;
 use crate::error::catch_panic;
+use crate::journal::head_bytes;
 use crate::keys::Span;
 use crate::merge::Merge;
 use crate::run::{Piece, Run, Runs};
@@ -110,6 +111,10 @@ struct Step {
 
 /// Runs one job if any tree needs it, and returns whether there may be more work.
 pub(crate) fn compact_if_needed(engine: &Engine) -> io::Result<bool> {
+    while let Some(span) = engine.suspects.pop() {
+        engine.forest.align(&span);
+    }
+
     let mut failure = None;
     let mut tasks = choose(engine, &mut failure);
     tasks.sort_unstable_by(|left, right| left.tree.span.start.cmp(&right.tree.span.start));
@@ -117,7 +122,8 @@ pub(crate) fn compact_if_needed(engine: &Engine) -> io::Result<bool> {
     let has_work = !tasks.is_empty();
     match catch_panic(|| write(engine, &tasks)) {
         Ok(parts) => {
-            for (Task { tree, step, plans, .. }, written) in tasks.into_iter().zip(parts) {
+            for (Task { tree, runs, step, plans }, written) in tasks.into_iter().zip(parts) {
+                engine.budget.note_unsynced(head_bytes(&tree.span, &runs));
                 tree.end_compaction(Some((step.whole, [step.moved, written].concat())), Some(plans));
             }
         }

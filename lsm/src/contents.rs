@@ -52,25 +52,13 @@ impl Contents {
         self.runs.iter().flat_map(Run::pieces)
     }
 
-    /// Returns the latest entry of a key, and the number of layers above that entry.
+    /// Returns the latest entry that a key has in this many of the newest layers.
     #[inline]
-    pub(crate) fn find(&self, key: &[u8]) -> io::Result<Option<(usize, Option<Slice>)>> {
-        let mut depth = 0;
+    pub(crate) fn find(&self, key: &[u8], layers: usize) -> io::Result<Option<Option<Slice>>> {
+        let buffers = self.buffers().map(|buffer| Ok(buffer.get(key)));
+        let runs = self.runs.iter().rev().map(|run| run.get(key));
 
-        for buffer in self.buffers() {
-            if let Some(value) = buffer.get(key) {
-                return Ok(Some((depth, value)));
-            }
-            depth += 1;
-        }
-
-        for run in self.runs.iter().rev() {
-            if let Some(value) = run.get(key)? {
-                return Ok(Some((depth, value)));
-            }
-            depth += 1;
-        }
-        Ok(None)
+        buffers.chain(runs).take(layers).find_map(Result::transpose).transpose()
     }
 
     /// Returns the latest entry of each key in `span`, including the deletions.

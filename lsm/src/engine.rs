@@ -15,6 +15,7 @@ use crate::lock;
 use crate::migrate::{self, OldJournal};
 use crate::reserve::Reserve;
 use crate::table::{Folder, Table};
+use crossbeam_queue::ArrayQueue;
 use std::collections::HashSet;
 use std::io;
 use std::path::Path;
@@ -24,12 +25,16 @@ use std::time::{Duration, Instant};
 
 /// Maximum size of a commit that is accepted on a full disk, if it deletes a span and so frees space.
 const UNRESERVED_BYTES_MAX: u64 = 64 << 10;
+/// The cluster asks again for a suspect that has not fitted.
+const SUSPECTS_MAX: usize = 64;
 
 pub(crate) struct Engine {
     pub(crate) forest: Forest,
     pub(crate) folder: Arc<Folder>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) compactors: Signal,
+    /// The partitions that share a damaged piece with others, and should get their own trees.
+    pub(crate) suspects: ArrayQueue<Span>,
     /// Also serializes the syncs. It is locked before anything in the forest.
     journal: Mutex<Durability>,
     reserve: Reserve,
@@ -76,6 +81,7 @@ impl Engine {
             folder,
             budget,
             compactors: Signal::default(),
+            suspects: ArrayQueue::new(SUSPECTS_MAX),
             journal: Mutex::new(journal),
             reserve: Reserve::new(directory.unnamed_file()?),
             is_converted: AtomicBool::new(format == Some(Format::Current)),
@@ -86,7 +92,7 @@ impl Engine {
 
         match format {
             None => engine.sync()?,
-            Some(Format::Current) => migrate::remove_old_files(&engine.directory.tree())?,
+            Some(Format::Current) => migrate::remove_old_files(&engine.directory.tree()),
             Some(Format::Old) => {}
         }
         Ok(engine)
@@ -107,6 +113,13 @@ impl Engine {
         }
 
         self.forest.commit(changes, bytes);
+        Ok(())
+    }
+
+    /// Adds bytes to the next frame that come from no commit, if the disk has space for them.
+    pub(crate) fn reserve_frame(&self, bytes: u64) -> io::Result<()> {
+        self.reserve.grow_for(self.budget.unsynced_bytes() + bytes)?;
+        self.budget.note_unsynced(bytes);
         Ok(())
     }
 
@@ -154,7 +167,7 @@ impl Engine {
 
     /// Returns the damage that any read has found in `span`, which is the range of a partition or of the whole store.
     pub(crate) fn known_damage(&self, span: &Span) -> Option<io::Error> {
-        if !self.folder.has_found_damage() {
+        if !self.folder.has_damage() {
             return None;
         }
 
@@ -164,7 +177,7 @@ impl Engine {
                     Some(error) if keys::covers(span, &piece.span) => return Some(duplicate(error)),
                     Some(_) => {
                         // The damage may be in another partition. A compaction reads the divided piece again.
-                        self.forest.align(span);
+                        self.suspects.force_push(span.clone());
                         self.compactors.notify();
                     }
                     None => {}
@@ -202,7 +215,20 @@ impl Engine {
     fn sync_with(&self, must_switch: bool) -> io::Result<()> {
         let mut durability = lock(&self.journal);
 
-        if let Durability::Old(old) = &mut *durability {
+        let mut result = self.try_sync(&mut durability, must_switch);
+        if result.as_ref().is_err_and(is_no_space) {
+            // The failure keeps writers from reserving the released space again.
+            self.budget.sync_failure.set(&result);
+            self.reserve.release();
+            result = self.try_sync(&mut durability, false);
+        }
+
+        self.budget.sync_failure.set(&result);
+        result
+    }
+
+    fn try_sync(&self, durability: &mut Durability, must_switch: bool) -> io::Result<()> {
+        if let Durability::Old(old) = durability {
             if !self.is_conversion_allowed.load(Ordering::Relaxed) {
                 let (records, bytes) = self.forest.take_unsynced(0);
                 self.budget.note_synced(bytes);
@@ -214,32 +240,33 @@ impl Engine {
             }
 
             let journal = Journal::create(&self.directory.tree())?;
-            while !self.request_images(journal.epoch(), u64::MAX) {}
+            while !self.request_images(journal.epoch(), |_| true) {}
             *durability = Durability::Current(journal);
         }
-        let Durability::Current(journal) = &mut *durability else { unreachable!("the journal was just replaced") };
+        let Durability::Current(journal) = durability else { unreachable!("the journal was just replaced") };
 
         if must_switch || journal.is_switch_due(self.budget.buffered_bytes()) {
-            journal.switch();
+            journal.switch()?;
         }
-        let result = self.write_journal(journal);
-        self.budget.sync_failure.set(&result);
-        result?;
+        self.write_journal(journal)?;
 
         if !self.is_converted() {
             self.directory.mark_current()?;
             self.is_converted.store(true, Ordering::Relaxed);
-            migrate::remove_old_files(&self.directory.tree())?;
+            migrate::remove_old_files(&self.directory.tree());
         }
         Ok(())
     }
 
     fn write_journal(&self, journal: &mut Journal) -> io::Result<()> {
-        // The images are optional, so they must not use the space of the commits.
-        let image_bytes = self.budget.frame_bytes() / 2;
-        let added_bytes = image_bytes.min(self.budget.buffered_bytes());
-        let has_space = || self.reserve.grow_for(self.budget.unsynced_bytes() + added_bytes).is_ok();
-        let is_drained = journal.is_draining() && has_space() && self.request_images(journal.epoch(), image_bytes);
+        // These images are optional, so they must not use the space of the commits.
+        let mut total = 0;
+        let may_add = |bytes: u64| {
+            let is_short = total < self.budget.frame_bytes() / 2;
+            total += bytes;
+            is_short && self.budget.sync_failure.check().is_ok() && self.reserve_frame(bytes).is_ok()
+        };
+        let is_drained = journal.is_draining() && self.request_images(journal.epoch(), may_add);
 
         let (records, bytes) = self.forest.take_unsynced(journal.epoch());
         journal.push(records);
@@ -248,29 +275,18 @@ impl Engine {
         if let Some(kind) = *lock(&self.folder.injected_error) {
             return Err(kind.into());
         }
-
-        let mut result = journal.sync();
-        if result.as_ref().is_err_and(is_no_space) {
-            // The failure keeps writers from reserving the released space again.
-            self.budget.sync_failure.set(&result);
-            self.reserve.release();
-            result = journal.sync();
-        }
-        result?;
+        journal.sync()?;
 
         self.budget.note_synced(bytes);
         if is_drained { journal.end_draining() } else { Ok(()) }
     }
 
-    /// Requests images of about `bytes_max`. Returns whether each tree will then have an image in this epoch.
-    fn request_images(&self, epoch: Epoch, bytes_max: u64) -> bool {
-        let mut total = 0;
-
-        self.forest.all_trees().iter().all(|tree| {
-            let bytes = (total < bytes_max).then(|| tree.request_image(epoch)).flatten();
-            total += bytes.unwrap_or(0);
-            bytes.is_some()
-        })
+    /// Requests the missing images while `may_add` accepts their sizes. Returns whether none will be missing then.
+    fn request_images(&self, epoch: Epoch, mut may_add: impl FnMut(u64) -> bool) -> bool {
+        self.forest
+            .all_trees()
+            .iter()
+            .all(|tree| tree.missing_image_bytes(epoch).is_none_or(|bytes| may_add(bytes) && tree.request_image(epoch)))
     }
 }
 

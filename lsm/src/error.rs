@@ -73,7 +73,7 @@ pub(crate) fn reword(error: &io::Error, message: String) -> io::Error {
 }
 
 pub(crate) fn duplicate(error: &io::Error) -> io::Error {
-    reword(error, error.to_string())
+    error.raw_os_error().map_or_else(|| reword(error, error.to_string()), io::Error::from_raw_os_error)
 }
 
 pub(crate) fn is_no_space(error: &io::Error) -> bool {
@@ -82,11 +82,7 @@ pub(crate) fn is_no_space(error: &io::Error) -> bool {
 
 /// Whether the process has run out of descriptors or memory, which says nothing about the disk.
 pub(crate) fn is_shortage(error: &io::Error) -> bool {
-    match Errno::from_io_error(error) {
-        Some(errno) => [Errno::MFILE, Errno::NFILE, Errno::NOMEM].contains(&errno),
-        // The error of a temporary file keeps only its kind. An error of an fsync always keeps its number.
-        None => [io::Error::from(Errno::MFILE).kind(), io::ErrorKind::OutOfMemory].contains(&error.kind()),
-    }
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
 pub(crate) fn is_corrupt(error: &io::Error) -> bool {

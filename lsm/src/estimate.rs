@@ -19,10 +19,12 @@ const LOOKUP_BYTES: u64 = 1 << 20;
 const LOOKUPS_MIN: u64 = 64;
 const LOOKUPS_MAX: u64 = 256;
 
-/// A sample, and the layer that has it.
+/// A current key, and the bytes that it stands for.
+type Weight = (Slice, u64);
+
+/// A sample, and the number of layers above it.
 struct Candidate<'a> {
-    key: Slice,
-    bytes: u64,
+    sample: Sample,
     contents: &'a Contents,
     depth: usize,
 }
@@ -33,7 +35,7 @@ pub(crate) fn measure(moment: &Moment, span: &Span) -> io::Result<Size> {
         add_candidates(contents, span, &mut candidates)?;
     }
 
-    let total = candidates.iter().map(|candidate| candidate.bytes).sum();
+    let total = candidates.iter().map(|candidate| candidate.sample.bytes).sum();
     let current = if total <= SCANNED_BYTES_MAX {
         let weigh = |(key, value): (Slice, Slice)| {
             let bytes = keys::without_tag(&key).len() + value.len();
@@ -41,7 +43,7 @@ pub(crate) fn measure(moment: &Moment, span: &Span) -> io::Result<Size> {
         };
         moment.pairs(span).map(|pair| pair.map(weigh)).collect::<io::Result<_>>()?
     } else {
-        candidates.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        candidates.sort_unstable_by(|left, right| left.sample.key.cmp(&right.sample.key));
         look_up(&candidates, total)?
     };
 
@@ -57,7 +59,9 @@ fn add_candidates<'a>(contents: &'a Contents, span: &Span, candidates: &mut Vec<
             bytes += (key.len() + value.map_or(0, <[u8]>::len)) as u64;
 
             if bytes >= SAMPLE_BYTES / 4 {
-                candidates.push(Candidate { key: Slice::new(key), bytes: std::mem::take(&mut bytes), contents, depth });
+                let sample =
+                    Sample { key: Slice::new(key), bytes: std::mem::take(&mut bytes), is_deletion: value.is_none() };
+                candidates.push(Candidate { sample, contents, depth });
             }
         });
         depth += 1;
@@ -66,7 +70,7 @@ fn add_candidates<'a>(contents: &'a Contents, span: &Span, candidates: &mut Vec<
     for run in contents.runs.iter().rev() {
         for piece in run.overlapping(span) {
             let samples = piece.samples(span)?.into_iter();
-            candidates.extend(samples.map(|(key, bytes)| Candidate { key, bytes, contents, depth }));
+            candidates.extend(samples.map(|sample| Candidate { sample, contents, depth }));
         }
         depth += 1;
     }
@@ -75,7 +79,7 @@ fn add_candidates<'a>(contents: &'a Contents, span: &Span, candidates: &mut Vec<
 
 /// Divides the bytes into equal shares, and picks one candidate in each. Returns the picked candidates that are current,
 /// each with the size of its shares.
-fn look_up(candidates: &[Candidate<'_>], total: u64) -> io::Result<Vec<Sample>> {
+fn look_up(candidates: &[Candidate<'_>], total: u64) -> io::Result<Vec<Weight>> {
     let count = (total / LOOKUP_BYTES).clamp(LOOKUPS_MIN, LOOKUPS_MAX);
     let share = total / count;
 
@@ -85,18 +89,18 @@ fn look_up(candidates: &[Candidate<'_>], total: u64) -> io::Result<Vec<Sample>> 
 
     let mut current = Vec::new();
     let mut end = 0;
-    for Candidate { key, bytes, contents, depth } in candidates {
+    for Candidate { sample: Sample { key, bytes, is_deletion }, contents, depth } in candidates {
         end += bytes;
         let shares = std::iter::from_fn(|| positions.next_if(|position| *position < end)).count() as u64;
 
-        if shares > 0 && contents.find(key)?.is_some_and(|(found, value)| found == *depth && value.is_some()) {
+        if shares > 0 && !is_deletion && contents.find(key, *depth)?.is_none() {
             current.push((key.clone(), shares * share));
         }
     }
     Ok(current)
 }
 
-fn size_of_sorted(weights: &[Sample]) -> Size {
+fn size_of_sorted(weights: &[Weight]) -> Size {
     let bytes = weights.iter().map(|(_, weight)| weight).sum();
 
     let mut before = 0;

@@ -19,8 +19,7 @@ pub(crate) fn flush_if_needed(engine: &Engine) -> io::Result<bool> {
         return Ok(false);
     }
 
-    let is_needed = |bytes: u64| engine.budget.needs_memory() || is_tree_full(bytes);
-    flush_largest(engine, is_needed)
+    flush_largest(engine)
 }
 
 /// Flushes all buffers that no other thread is flushing.
@@ -28,9 +27,14 @@ pub(crate) fn flush_all(engine: &Engine) -> io::Result<()> {
     flush(engine, engine.forest.all_trees()).map(drop)
 }
 
-fn flush_largest(engine: &Engine, is_needed: impl Fn(u64) -> bool) -> io::Result<bool> {
+fn flush_largest(engine: &Engine) -> io::Result<bool> {
     let sizes = engine.forest.all_trees().into_iter().map(|tree| (tree.flushable_bytes(), tree));
-    let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0 && is_needed(*bytes)).collect();
+    let mut sizes: Vec<_> = sizes.filter(|(bytes, _)| *bytes > 0).collect();
+
+    // The flushes that are running may free enough.
+    if !engine.budget.is_flush_due(sizes.iter().map(|(bytes, _)| bytes).sum()) {
+        sizes.retain(|(bytes, _)| is_tree_full(*bytes));
+    }
     sizes.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
 
     // A much smaller buffer would add a run, but free little memory.
@@ -78,5 +82,9 @@ fn write(engine: &Engine, frozen: &[(Buffer, Arc<Tree>)]) -> io::Result<Vec<Vec<
             writer.add(key, value)?;
         }
     }
-    writer.finish()
+    let parts = writer.finish()?;
+
+    // The journal forgets the flushed writes through an image of each tree.
+    engine.reserve_frame(frozen.iter().map(|(_, tree)| tree.image_bytes()).sum())?;
+    Ok(parts)
 }

@@ -38,7 +38,7 @@ impl Moment {
         let index = self.parts.partition_point(|(tree, _)| keys::compare(&tree.span.end, key).is_le());
         let Some((_, contents)) = self.parts.get(index) else { return Ok(None) };
 
-        Ok(contents.find(key)?.and_then(|(_, value)| value))
+        Ok(contents.find(key, usize::MAX)?.flatten())
     }
 
     /// `spans` must be in ascending order. The result may outlive the view.

@@ -44,17 +44,24 @@ impl Piece {
             return Ok(bytes);
         }
 
-        let bytes = self.samples(&self.span)?.iter().map(|(_, bytes)| bytes).sum();
+        let bytes = self.samples(&self.span)?.iter().map(|sample| sample.bytes).sum();
         Ok(*self.bytes.get_or_init(|| bytes))
     }
 
     pub(crate) fn samples(&self, span: &Span) -> io::Result<Vec<Sample>> {
         let Some(span) = keys::intersection(&self.span, span) else { return Ok(Vec::new()) };
 
-        self.watch(match self.area {
+        let stored = match self.area {
             None => self.table.samples(&span),
             Some(area) => area.samples(&self.table, &span),
-        })
+        };
+        if !stored.as_ref().is_err_and(is_corrupt) {
+            return stored;
+        }
+
+        // All pieces of the table share the samples, and their own entries may be intact.
+        self.table.retire();
+        self.scan(&span, Direction::Forward)?.map(|entry| self.watch(entry).map(sample_of)).collect()
     }
 
     /// Whether a compaction could make this piece smaller, even without other pieces.
@@ -68,8 +75,9 @@ impl Piece {
     }
 
     pub(crate) fn note_damage(&self, error: &io::Error) {
-        self.damage.get_or_init(|| duplicate(error));
-        self.table.note_damage();
+        if self.damage.set(duplicate(error)).is_ok() {
+            self.table.note_damage();
+        }
     }
 
     fn get(&self, key: &[u8]) -> io::Result<Option<Option<Slice>>> {
@@ -107,6 +115,19 @@ impl Piece {
         }
         result
     }
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        if self.damage().is_some() {
+            self.table.forget_damage();
+        }
+    }
+}
+
+fn sample_of((key, value): Entry) -> Sample {
+    let bytes = key.len() + value.as_ref().map_or(0, |value| value.len());
+    Sample { key: Slice::new(&key), bytes: bytes as u64, is_deletion: value.is_none() }
 }
 
 /// Disjoint pieces in ascending order.

@@ -21,6 +21,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, io};
 
+/// Maximum number of times that a command runs while the store cannot open a table for lack of descriptors.
+const SHORTAGE_ATTEMPTS_MAX: usize = 60;
+
 type Apply = dyn Fn(Request<'_>, &mut Transaction<'_>) -> io::Result<Bytes> + Send + Sync;
 type Query = dyn Fn(Request<'_>, &View<'_>) -> io::Result<Bytes> + Send + Sync;
 type IsShort = dyn Fn(&[u8], &[u8]) -> bool + Send + Sync;
@@ -212,6 +215,20 @@ impl Batch<'_> {
     /// Runs the application's function. The outer error is a failure of the storage.
     #[inline]
     fn run(&mut self, command: Request<'_>, rules: Rules) -> io::Result<io::Result<Bytes>> {
+        // A failure would stop the replica, and its restart would repeat the command too.
+        for _ in 1..SHORTAGE_ATTEMPTS_MAX {
+            match self.run_once(command, rules) {
+                Err(error) if is_shortage(&error) => self.log.undo(&mut self.changes),
+                result => return result,
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+
+        self.run_once(command, rules)
+    }
+
+    #[inline]
+    fn run_once(&mut self, command: Request<'_>, rules: Rules) -> io::Result<io::Result<Bytes>> {
         let engine = &*self.store.engine;
         self.log.start(&self.changes);
 

@@ -3,7 +3,7 @@
 //! A table does not know who uses it. It is deleted when the last reference to it is dropped.
 
 use crate::directory::entries;
-use crate::encoding::{take_bytes, take_number};
+use crate::encoding::{take_byte, take_bytes, take_number};
 use crate::error::{classify, corrupt};
 use crate::keys::{self, Entry, Span};
 use crossbeam_queue::SegQueue;
@@ -11,15 +11,20 @@ use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, SeqNo, Slice, TableId, TreeId};
 use raftyard_cluster::Direction;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
 /// The caches belong to one store, so they need not distinguish trees.
 const TREE_ID: TreeId = 0;
 
-/// A key, and the bytes of the entries after the previous sample up to that key.
-pub(crate) type Sample = (Slice, u64);
+/// An entry that stands for the entries after the previous sample.
+pub(crate) struct Sample {
+    pub(crate) key: Slice,
+    /// The size of those entries, including this one.
+    pub(crate) bytes: u64,
+    pub(crate) is_deletion: bool,
+}
 
 /// The directory of the tables, and the caches that they share.
 pub(crate) struct Folder {
@@ -29,7 +34,7 @@ pub(crate) struct Folder {
     next_id: AtomicU64,
     /// The tables that nothing uses. They are never deleted by the thread of a request.
     obsolete: SegQueue<TableId>,
-    has_found_damage: AtomicBool,
+    damaged_pieces: AtomicUsize,
     /// Makes the completion of each table fail.
     #[cfg(test)]
     pub(crate) injected_error: std::sync::Mutex<Option<io::ErrorKind>>,
@@ -43,7 +48,7 @@ impl Folder {
             descriptors: Arc::new(DescriptorTable::new(open_files_max)),
             next_id: AtomicU64::new(0),
             obsolete: SegQueue::new(),
-            has_found_damage: AtomicBool::new(false),
+            damaged_pieces: AtomicUsize::new(0),
             #[cfg(test)]
             injected_error: Default::default(),
         };
@@ -83,9 +88,9 @@ impl Folder {
         self.obsolete.len()
     }
 
-    /// Whether any table has been found to be damaged since the start.
-    pub(crate) fn has_found_damage(&self) -> bool {
-        self.has_found_damage.load(Ordering::Relaxed)
+    /// Whether any piece is known to be damaged.
+    pub(crate) fn has_damage(&self) -> bool {
+        self.damaged_pieces.load(Ordering::Relaxed) > 0
     }
 
     fn reserve(&self, id: TableId) {
@@ -137,8 +142,8 @@ impl Table {
         let mut samples = Vec::new();
         let mut rest = &encoded[..];
         while !rest.is_empty() {
-            let sample = take_bytes(&mut rest).zip(take_number(&mut rest)).ok_or_else(invalid)?;
-            if span.contains(&sample.0) {
+            let sample = take_sample(&mut rest).ok_or_else(invalid)?;
+            if span.contains(&sample.key) {
                 samples.push(sample);
             }
         }
@@ -159,7 +164,11 @@ impl Table {
 
     pub(crate) fn note_damage(&self) {
         self.retire();
-        self.folder.has_found_damage.store(true, Ordering::Relaxed);
+        self.folder.damaged_pieces.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn forget_damage(&self) {
+        self.folder.damaged_pieces.fetch_sub(1, Ordering::Relaxed);
     }
 
     pub(crate) fn file(&self) -> io::Result<&lsm_tree::Table> {
@@ -192,6 +201,10 @@ impl Drop for Table {
 /// Returns a key that is above all others.
 pub(crate) fn samples_key() -> Slice {
     keys::full_span().end
+}
+
+fn take_sample(input: &mut &[u8]) -> Option<Sample> {
+    Some(Sample { key: take_bytes(input)?, bytes: take_number(input)?, is_deletion: take_byte(input)? != 0 })
 }
 
 fn entry_of(entry: InternalValue) -> Entry {

@@ -4,7 +4,7 @@ use crate::budget::Budget;
 use crate::buffer::Buffer;
 use crate::compaction::{Plan, Progress};
 use crate::contents::Contents;
-use crate::journal::{Epoch, Record, Unsynced};
+use crate::journal::{Epoch, Record, Unsynced, head_bytes};
 use crate::keys::{self, Entry, Span};
 use crate::lock;
 use crate::run::{Piece, Run, Runs};
@@ -12,6 +12,9 @@ use crossbeam_queue::SegQueue;
 use raftyard_cluster::Direction;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+
+/// Maximum number of deletions that one trim removes from the buffer, which it does under the tree's lock.
+const TRIMMED_KEYS_MAX: usize = 8192;
 
 /// The trees that have changes for the next sync.
 pub(crate) type ChangedTrees = SegQueue<Weak<Tree>>;
@@ -112,9 +115,10 @@ impl Tree {
                 return;
             }
             state.cut_runs(span);
+            self.budget.note_obsolete_tables();
 
             let deletions = state.contents.active.scan(span.clone(), Direction::Forward);
-            let deletions: Vec<Entry> = deletions.filter(|(_, value)| value.is_none()).collect();
+            let deletions: Vec<Entry> = deletions.take(TRIMMED_KEYS_MAX).filter(|(_, value)| value.is_none()).collect();
             deletions.into_iter().for_each(|(key, _)| state.contents.write(key, None));
         });
     }
@@ -146,12 +150,25 @@ impl Tree {
         state.is_changed().then(|| state.unsynced.take(&self.span, &state.contents, epoch))
     }
 
-    /// Makes the next record an image, unless the journal of `epoch` has one. Returns the bytes of the new image's
-    /// buffers, or `None` if the tree is retired.
-    pub(crate) fn request_image(self: &Arc<Tree>, epoch: Epoch) -> Option<u64> {
+    /// Returns about the size of a record with the runs and the active buffer.
+    pub(crate) fn image_bytes(&self) -> u64 {
+        let state = lock(&self.state);
+        state.contents.active.bytes() + head_bytes(&self.span, &state.contents.runs)
+    }
+
+    /// Returns about the size of an image, unless the journal of `epoch` has one.
+    pub(crate) fn missing_image_bytes(&self, epoch: Epoch) -> Option<u64> {
+        let State { contents, unsynced, .. } = &*lock(&self.state);
+        (unsynced.image_epoch() < epoch).then(|| contents.buffered_bytes() + head_bytes(&self.span, &contents.runs))
+    }
+
+    /// Makes the next record an image for the journal of `epoch`. Returns false if the tree is retired.
+    pub(crate) fn request_image(self: &Arc<Tree>, epoch: Epoch) -> bool {
         self.change(|state| {
-            let is_new = !state.is_retired && state.unsynced.request_image_in(epoch);
-            (!state.is_retired).then(|| if is_new { state.contents.buffered_bytes() } else { 0 })
+            if !state.is_retired {
+                state.unsynced.request_image_in(epoch);
+            }
+            !state.is_retired
         })
     }
 

@@ -21,7 +21,12 @@ pub(crate) const SMALL_TABLE_BYTES: u64 = TABLE_BYTES / 8;
 /// A table has one sample for this many bytes, or for a multiple of the key's length if that is more.
 pub(crate) const SAMPLE_BYTES: u64 = 32 << 10;
 const SAMPLE_KEY_LENGTHS: u64 = 256;
-const BLOCK_BYTES: u32 = 4 << 10;
+/// Maximum number of trees that share a table, and that a corrupt index of that table affects.
+const PIECES_MAX: usize = 64;
+const BLOCK_BYTES: usize = 4 << 10;
+/// A block of data or of the index is larger if the keys are longer than this. The engine keeps the last key of each
+/// block of the index in memory, which must stay a small part of the table.
+const SHORT_KEY_BYTES: usize = 128;
 /// A table goes to the disk in steps of this size. A larger burst would delay the fsyncs of a Raft log.
 const STEP_BYTES: u64 = 1 << 20;
 
@@ -31,6 +36,8 @@ pub(crate) struct TableWriter {
     draft: Option<Draft>,
     parts: Vec<Vec<Arc<Piece>>>,
     unsynced_bytes: u64,
+    /// The length of a key for which the blocks are sized.
+    key_bytes: usize,
 }
 
 /// The table that is being written.
@@ -44,11 +51,18 @@ struct Draft {
     pieces: Vec<(usize, Span, u64)>,
     samples: Vec<u8>,
     unsampled_bytes: u64,
+    is_last_deleted: bool,
 }
 
 impl TableWriter {
     pub(crate) fn new(folder: &Arc<Folder>) -> TableWriter {
-        TableWriter { folder: Arc::clone(folder), draft: None, parts: Vec::new(), unsynced_bytes: 0 }
+        TableWriter {
+            folder: Arc::clone(folder),
+            draft: None,
+            parts: Vec::new(),
+            unsynced_bytes: 0,
+            key_bytes: SHORT_KEY_BYTES,
+        }
     }
 
     /// Starts the part whose keys are in `span`.
@@ -56,8 +70,8 @@ impl TableWriter {
         // Damage to the records affects the whole node, so they share no table with data.
         let can_share = |draft: &Draft| {
             let has_same_kind =
-                draft.pieces.iter().all(|(_, own, _)| keys::is_data(&own.start) == keys::is_data(&span.start));
-            has_same_kind && draft.table.bytes < SMALL_TABLE_BYTES
+                draft.pieces.first().is_some_and(|(_, own, _)| keys::is_data(&own.start) == keys::is_data(&span.start));
+            has_same_kind && draft.table.bytes < SMALL_TABLE_BYTES && draft.pieces.len() < PIECES_MAX
         };
 
         match &mut self.draft {
@@ -71,9 +85,14 @@ impl TableWriter {
 
     /// Returns whether a step has ended.
     pub(crate) fn add(&mut self, key: Slice, value: Option<Slice>) -> io::Result<bool> {
+        if key.len() > 2 * self.key_bytes {
+            self.key_bytes = key.len();
+            self.finish_table()?;
+        }
+
         let draft = match &mut self.draft {
             Some(draft) => draft,
-            None => self.draft.insert(Draft::create(&self.folder)?),
+            None => self.draft.insert(Draft::create(&self.folder, BLOCK_BYTES * self.key_bytes / SHORT_KEY_BYTES)?),
         };
 
         self.unsynced_bytes += draft.add(self.parts.len() - 1, key, value)?;
@@ -120,20 +139,29 @@ impl TableWriter {
 }
 
 impl Draft {
-    fn create(folder: &Arc<Folder>) -> io::Result<Draft> {
+    fn create(folder: &Arc<Folder>, block_bytes: usize) -> io::Result<Draft> {
         let table = Table::new(folder, folder.new_id(), 0);
         let path = folder.path_of(table.id);
 
         // With one block for the index or the filter, a read of long keys would load megabytes.
         let writer = Writer::new(path.clone(), table.id, 0)
             .map_err(unclassified)?
-            .use_data_block_size(BLOCK_BYTES)
+            .use_data_block_size(block_bytes as u32)
             .use_data_block_compression(CompressionType::Lz4)
             .use_partitioned_index()
-            .use_partitioned_filter();
+            .use_partitioned_filter()
+            .use_meta_partition_size(block_bytes as u32);
 
         let file = File::open(path)?;
-        Ok(Draft { writer, file, table, pieces: Vec::new(), samples: Vec::new(), unsampled_bytes: 0 })
+        Ok(Draft {
+            writer,
+            file,
+            table,
+            pieces: Vec::new(),
+            samples: Vec::new(),
+            unsampled_bytes: 0,
+            is_last_deleted: false,
+        })
     }
 
     /// Returns the size of the entry.
@@ -141,6 +169,7 @@ impl Draft {
         let bytes = (key.len() + value.as_ref().map_or(0, |value| value.len())) as u64;
         self.table.bytes += bytes;
         self.unsampled_bytes += bytes;
+        self.is_last_deleted = value.is_none();
 
         match self.pieces.last_mut() {
             Some((own, span, total)) if *own == part => {
@@ -164,6 +193,7 @@ impl Draft {
         if let Some((_, span, _)) = self.pieces.last().filter(|_| self.unsampled_bytes > 0) {
             put_bytes(&mut self.samples, &span.end);
             put_number(&mut self.samples, std::mem::take(&mut self.unsampled_bytes));
+            self.samples.push(self.is_last_deleted.into());
         }
     }
 }

@@ -101,7 +101,7 @@ pub(crate) fn join(root: &Path, pairs: u64) -> Result<()> {
     Ok(first.shutdown()?)
 }
 
-/// Puts one new key and deletes one old key per second. The figure includes the Raft log.
+/// Puts one new key and deletes one old key per second.
 pub(crate) fn trickle(root: &Path, pairs: u64, length: Duration) -> Result<()> {
     let store = LsmStore::open(
         root.join("store"),
@@ -114,6 +114,7 @@ pub(crate) fn trickle(root: &Path, pairs: u64, length: Duration) -> Result<()> {
     let cluster = start_alone(root, store, PARTITIONS)?;
     write(&cluster, 0..pairs, 1024)?;
     let before = wait_for_quiet_disk()?;
+    let log_before = log_bytes()?;
 
     let started = Instant::now();
     for second in 0..length.as_secs() {
@@ -126,7 +127,10 @@ pub(crate) fn trickle(root: &Path, pairs: u64, length: Duration) -> Result<()> {
         std::thread::sleep(Duration::from_secs(second + 1).saturating_sub(started.elapsed()));
     }
 
-    println!("trickle_mib_per_hour {:.1}", (written_bytes()? - before) / MIB * 3600.0 / length.as_secs_f64());
+    let log = log_bytes()? - log_before;
+    let per_hour = |bytes: f64| bytes / MIB * 3600.0 / length.as_secs_f64();
+    println!("trickle_store_mib_per_hour {:.1}", per_hour(written_bytes()? - before - log));
+    println!("trickle_log_mib_per_hour {:.1}", per_hour(log));
     Ok(cluster.shutdown()?)
 }
 
@@ -182,13 +186,17 @@ fn key(number: u64) -> Bytes {
 
 /// Returns the number of statuses in which the node was down or had any condition.
 fn count_verdicts(cluster: &Cluster, is_done: &AtomicBool) -> usize {
-    let has_verdict = |status: &ClusterStatus| {
-        status.nodes.iter().any(|node| node.is_down || node.condition != NodeCondition::default())
-    };
-
     let mut count = 0;
+
     while !is_done.load(Ordering::Relaxed) {
-        count += usize::from(!cluster.status().wait().is_ok_and(|status| !has_verdict(&status)));
+        let verdict = match cluster.status().wait().map(|mut status| status.nodes.remove(0)) {
+            Ok(node) if !node.is_down && node.condition == NodeCondition::default() => None,
+            Ok(node) => Some(format!("{:?} {}", node.condition, node.problem.unwrap_or_default())),
+            Err(error) => Some(error.to_string()),
+        };
+
+        verdict.iter().for_each(|verdict| eprintln!("verdict: {verdict}"));
+        count += usize::from(verdict.is_some());
         std::thread::sleep(STATUS_INTERVAL);
     }
     count
@@ -221,4 +229,17 @@ fn wait_for_quiet_disk() -> Result<f64> {
 
 fn written_bytes() -> Result<f64> {
     process_figure("self/io", "write_bytes:")
+}
+
+/// Returns the bytes that the cores of node 1 have written.
+fn log_bytes() -> Result<f64> {
+    let mut bytes = 0.0;
+
+    for thread in std::fs::read_dir("/proc/self/task")? {
+        let thread = format!("self/task/{}", thread?.file_name().display());
+        if std::fs::read_to_string(format!("/proc/{thread}/comm")).is_ok_and(|name| name.starts_with("raftyard-1-")) {
+            bytes += process_figure(&format!("{thread}/io"), "write_bytes:")?;
+        }
+    }
+    Ok(bytes)
 }

@@ -36,8 +36,6 @@ impl JournalFile {
 
     pub(super) fn open(path: &Path) -> io::Result<JournalFile> {
         let file = File::options().read(true).write(true).open(path).map_err(classify)?;
-        // A killed process may not have synced its last frame.
-        file.sync_data()?;
 
         let mut header = [0; 3 * size_of::<u64>()];
         file.read_exact_at(&mut header, 0).map_err(classify)?;
@@ -73,18 +71,24 @@ impl JournalFile {
         Ok(bytes)
     }
 
-    /// Discards the torn frame that may follow `end`.
+    /// Makes the frames up to `end` durable, and discards the torn frame that may follow.
     pub(super) fn resume_at(&mut self, end: u64) -> io::Result<()> {
-        self.end = end;
+        // A killed process may not have synced its last frame. After a failed fsync, the kernel even treats that frame
+        // as written, so another fsync alone would prove nothing.
+        let unproven = self.read(self.end, end - self.end)?;
+        self.file.write_all_at(&unproven, self.end)?;
         self.file.set_len(end)?;
 
-        // If this fails, the header only lags behind, as it does after a crash.
-        let _ = self.write_header();
-        Ok(())
+        self.sync(end)
     }
 
-    /// Writes a frame, and returns its end and the length of its heads. The next attempt overwrites a failed one.
+    /// Writes a frame, and returns its end and the length of its heads.
     pub(super) fn write_frame(&self, records: &[Record]) -> io::Result<(u64, u64)> {
+        // An incomplete frame may have taken the rest of the disk, which a Raft log may share.
+        self.try_write_frame(records).inspect_err(|_| drop(self.file.set_len(self.end)))
+    }
+
+    fn try_write_frame(&self, records: &[Record]) -> io::Result<(u64, u64)> {
         let mut heads = Vec::new();
         let bodies: Vec<_> = records.iter().map(|record| record.encode(&mut heads)).collect();
         let prefix = [heads.len() as u64, self.checksum(&heads, self.end)].map(u64::to_le_bytes);
@@ -109,14 +113,21 @@ impl JournalFile {
         Ok(())
     }
 
+    /// Makes the header durable, because no later fsync of this file will.
+    pub(super) fn seal(&self) -> io::Result<()> {
+        self.write_header()?;
+        self.file.sync_data()
+    }
+
     /// Discards all frames.
     pub(super) fn restart(&mut self, epoch: Epoch) -> io::Result<()> {
         self.epoch = epoch;
         self.end = HEADER_BYTES;
-        self.write_header()?;
-        self.file.sync_data()?;
+        self.seal()?;
 
-        self.file.set_len(HEADER_BYTES)
+        // The old frames are invalid in the new epoch, so they may stay.
+        let _ = self.file.set_len(HEADER_BYTES);
+        Ok(())
     }
 
     fn write_header(&self) -> io::Result<()> {

@@ -10,7 +10,7 @@ mod file;
 mod record;
 mod replay;
 
-pub(crate) use record::{Operation, Record, Unsynced, operation_bytes};
+pub(crate) use record::{Operation, Record, Unsynced, head_bytes, operation_bytes};
 
 use crate::contents::Contents;
 use crate::error::{corrupt, duplicate};
@@ -102,11 +102,18 @@ impl Journal {
     }
 
     /// Starts to drain the current file, unless the previous file is still being drained.
-    pub(crate) fn switch(&mut self) {
-        if !self.is_draining() && self.pending.is_empty() {
-            std::mem::swap(&mut self.current, &mut self.other);
-            self.head_bytes = 0;
+    pub(crate) fn switch(&mut self) -> io::Result<()> {
+        if self.is_draining() || !self.pending.is_empty() || self.failure.is_some() {
+            return Ok(());
         }
+
+        // Otherwise, a corrupt last frame could count as torn, although later frames follow in the other file.
+        let sealed = self.current.seal();
+        self.latch(sealed)?;
+
+        std::mem::swap(&mut self.current, &mut self.other);
+        self.head_bytes = 0;
+        Ok(())
     }
 
     /// Adds records to the next frame.
@@ -141,7 +148,7 @@ impl Journal {
     /// The error loses its kind, so that no caller waits for it to pass.
     fn latch(&mut self, result: io::Result<()>) -> io::Result<()> {
         result.map_err(|error| {
-            let error = io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}"));
+            let error = io::Error::other(format!("cannot sync the store's journal, so restart the node: {error}"));
             duplicate(self.failure.insert(error))
         })
     }

@@ -73,14 +73,9 @@ impl Unsynced {
         self.operations = Vec::new();
     }
 
-    /// Returns false if the journal of `epoch` has an image already.
-    pub(crate) fn request_image_in(&mut self, epoch: Epoch) -> bool {
-        let is_older = self.image_epoch < epoch;
-        if is_older {
-            self.image_epoch = epoch;
-            self.request_image();
-        }
-        is_older
+    pub(crate) fn request_image_in(&mut self, epoch: Epoch) {
+        self.image_epoch = epoch;
+        self.request_image();
     }
 
     pub(crate) fn take(&mut self, span: &Span, contents: &Contents, epoch: Epoch) -> Record {
@@ -197,6 +192,14 @@ impl Operation {
 /// Returns the size of a write in a record.
 pub(crate) fn operation_bytes(key: &[u8], value: Option<&[u8]>) -> u64 {
     (1 + 2 * size_of::<u32>() + key.len() + value.map_or(0, <[u8]>::len)) as u64
+}
+
+/// Returns about the size of the head of a record with these runs.
+pub(crate) fn head_bytes(span: &Span, runs: &[Run]) -> u64 {
+    const FIELD_BYTES: usize = 40;
+
+    let spans = runs.iter().flat_map(Run::pieces).map(|piece| &piece.span).chain([span]);
+    spans.map(|span| (FIELD_BYTES + span.start.len() + span.end.len()) as u64).sum()
 }
 
 #[inline]

@@ -1,8 +1,7 @@
 //! An ordered map whose clones share their nodes.
 //!
 //! A clone costs one reference count, and is a consistent view. A change happens in place, unless a clone still uses
-//! the nodes on its path. Nodes are removed when they are empty and are never rebalanced, because most maps are
-//! short-lived.
+//! the nodes on its path. A branch is removed only when it is empty, because most maps are short-lived.
 
 mod page;
 
@@ -51,7 +50,7 @@ impl<T: Clone> SharedMap<T> {
 
     /// Passes the previous value to `replaced`, if there is one.
     pub(crate) fn insert(&mut self, key: &[u8], value: Value<'_, T>, replaced: impl FnOnce(Value<'_, &T>)) {
-        let Some(sibling) = Arc::make_mut(&mut self.root).insert(key, value, replaced) else { return };
+        let Some(sibling) = Arc::make_mut(&mut self.root).insert(key, value, true, replaced) else { return };
 
         let mut children = Page::default();
         for child in [&self.root, &sibling] {
@@ -99,11 +98,12 @@ impl<T: Clone> Node<T> {
         }
     }
 
-    /// Returns the new right sibling if this node has split.
+    /// Returns the new right sibling if this node has split. `is_last` means that no node of the map follows this one.
     fn insert(
         &mut self,
         key: &[u8],
         value: Value<'_, T>,
+        is_last: bool,
         replaced: impl FnOnce(Value<'_, &T>),
     ) -> Option<Arc<Node<T>>> {
         let upper = match self {
@@ -113,14 +113,15 @@ impl<T: Clone> Node<T> {
                     entries.replace(index, key, value);
                     return None;
                 }
-                Err(index) => Node::Leaf(insert_or_split(entries, index, key, value)?),
+                Err(index) => Node::Leaf(insert_or_split(entries, index, key, value, is_last)?),
             },
             Node::Branch(children) => {
                 let index = floor_index(children, key).unwrap_or_else(|| lower_first_key(children, key));
-                let sibling = Arc::make_mut(children.object_mut(index)).insert(key, value, replaced)?;
+                let is_last_child = is_last && index + 1 == children.len();
+                let sibling = Arc::make_mut(children.object_mut(index)).insert(key, value, is_last_child, replaced)?;
 
                 let child = Value::Object(Arc::clone(&sibling));
-                Node::Branch(insert_or_split(children, index + 1, sibling.first_key(), child)?)
+                Node::Branch(insert_or_split(children, index + 1, sibling.first_key(), child, is_last)?)
             }
         };
 
@@ -146,7 +147,10 @@ impl<T: Clone> Node<T> {
                         Arc::make_mut(children.object_mut(index)).remove(span, removed);
                     }
 
-                    if is_inside || children.object(index).is_empty() {
+                    if is_inside
+                        || children.object(index).is_empty()
+                        || (index == indexes.start && try_move_left(children, index))
+                    {
                         children.remove(index..index + 1);
                     }
                 }
@@ -225,19 +229,43 @@ impl<T> Cursor<T> {
 }
 
 /// Inserts an entry, and returns the page's upper part if the page was full.
-fn insert_or_split<T: Clone>(page: &mut Page<T>, index: usize, key: &[u8], value: Value<'_, T>) -> Option<Page<T>> {
+fn insert_or_split<T: Clone>(
+    page: &mut Page<T>,
+    index: usize,
+    key: &[u8],
+    value: Value<'_, T>,
+    is_last: bool,
+) -> Option<Page<T>> {
     if page.len() < ENTRIES_MAX {
         page.insert(index, key, value);
         return None;
     }
 
     // Ascending keys would leave every node half empty.
-    let mut upper = if index == page.len() { Page::default() } else { page.split_off(page.len() / 2) };
+    let mut upper = if is_last && index == page.len() { Page::default() } else { page.split_off(page.len() / 2) };
     match index.checked_sub(page.len()) {
         Some(index) => upper.insert(index, key, value),
         None => page.insert(index, key, value),
     }
     Some(upper)
+}
+
+/// Copies the entries of a leaf that is almost empty to the previous leaf, and returns whether it has.
+fn try_move_left<T: Clone>(children: &mut Page<Arc<Node<T>>>, index: usize) -> bool {
+    let count_of = |index: usize| match &**children.object(index) {
+        Node::Leaf(entries) => entries.len(),
+        Node::Branch(_) => ENTRIES_MAX,
+    };
+    if index == 0 || count_of(index) > ENTRIES_MAX / 4 || count_of(index - 1) + count_of(index) > ENTRIES_MAX {
+        return false;
+    }
+
+    let right = Arc::clone(children.object(index));
+    let (Node::Leaf(left), Node::Leaf(right)) = (Arc::make_mut(children.object_mut(index - 1)), &*right) else {
+        unreachable!("both nodes are leaves");
+    };
+    (0..right.len()).for_each(|index| left.insert(left.len(), right.key(index), right.value(index).cloned()));
+    true
 }
 
 /// Lets the first child take a key that is below all others, and returns the index of that child.
@@ -340,6 +368,25 @@ mod tests {
             assert!(scan(Direction::Forward).eq(expected.clone()));
             assert!(scan(Direction::Backward).eq(expected.rev()));
         }
+    }
+
+    fn count_leaves(node: &Node<u64>) -> usize {
+        match node {
+            Node::Leaf(_) => 1,
+            Node::Branch(children) => (0..children.len()).map(|index| count_leaves(children.object(index))).sum(),
+        }
+    }
+
+    #[test]
+    fn descending_keys_and_sparse_survivors_do_not_get_a_leaf_each() {
+        let mut map = SharedMap::default();
+        (0..32).chain((32..3200).rev()).for_each(|number| map.insert(&key(number), Value::Nothing, |_| {}));
+        assert!(count_leaves(&map.root) <= 200);
+
+        for number in (0..3200).filter(|number| number % 16 != 0) {
+            map.remove(&keys::only(&key(number)), &mut |_, _| {});
+        }
+        assert!(count_leaves(&map.root) <= 50);
     }
 
     #[test]

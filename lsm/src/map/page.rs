@@ -14,6 +14,16 @@ pub(crate) enum Value<'a, T> {
     Object(T),
 }
 
+impl<'a, T: Clone> Value<'a, &T> {
+    pub(super) fn cloned(self) -> Value<'a, T> {
+        match self {
+            Value::Nothing => Value::Nothing,
+            Value::Inline(bytes) => Value::Inline(bytes),
+            Value::Object(object) => Value::Object(object.clone()),
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(super) struct Page<T> {
     count: usize,

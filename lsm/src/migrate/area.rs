@@ -54,7 +54,12 @@ impl Area {
         let stored = self.span(span);
         let blocks = index.iter().map(|item| item.materialize(index.as_slice()));
         let blocks = blocks.filter(|block| stored.contains(block.end_key()));
-        Ok(blocks.map(|block| (Area::strip(block.end_key()), block.size().into())).collect())
+        let samples = blocks.map(|block| Sample {
+            key: Area::strip(block.end_key()),
+            bytes: block.size().into(),
+            is_deletion: false,
+        });
+        Ok(samples.collect())
     }
 
     pub(super) fn span(self, span: &Span) -> Span {

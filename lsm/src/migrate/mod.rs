@@ -20,7 +20,7 @@ use crate::table::{Folder, Table};
 use layout::Layout;
 use lsm_tree::file::CURRENT_VERSION_FILE;
 use lsm_tree::{AbstractTree, AnyTree, Config, Guard, SeqNo, SequenceNumberCounter, Tree};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 use xxhash_rust::xxh3::xxh3_128;
@@ -44,19 +44,17 @@ pub(crate) fn open(path: &Path, folder: &Arc<Folder>) -> io::Result<(OldJournal,
     Ok((journal, trees.into()))
 }
 
-/// Deletes the manifests and the journal of format 1, if there are any.
-pub(crate) fn remove_old_files(path: &Path) -> io::Result<()> {
+/// Deletes the manifests and the journal of format 1, if there are any. The next start repeats a failed attempt.
+pub(crate) fn remove_old_files(path: &Path) {
     let is_old = |name: &str| {
         let is_manifest = name.strip_prefix('v').is_some_and(|id| id.parse::<u64>().is_ok());
         is_manifest || [CURRENT_VERSION_FILE, journal::NAME].contains(&name)
     };
+    let is_old_file = |file: &&PathBuf| file.file_name().and_then(|name| name.to_str()).is_some_and(is_old);
 
-    for file in entries(path)? {
-        if file.file_name().and_then(|name| name.to_str()).is_some_and(is_old) {
-            fs::remove_file(file)?;
-        }
+    if let Err(error) = entries(path).and_then(|files| files.iter().filter(is_old_file).try_for_each(fs::remove_file)) {
+        tracing::warn!(%error, "cannot delete the files of the store's previous format");
     }
-    Ok(())
 }
 
 /// Whether the directory has a journal of format 1 with writes.

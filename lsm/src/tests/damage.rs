@@ -135,3 +135,20 @@ fn an_unreadable_sector_is_corruption_but_a_shortage_is_not() {
     assert!(is_damage(rustix::io::Errno::IO));
     assert!(!is_damage(rustix::io::Errno::MFILE) && !is_damage(rustix::io::Errno::NOMEM));
 }
+
+#[test]
+fn corrupt_samples_affect_no_partition_whose_entries_are_intact() {
+    let (directory, table) = corrupt_store(true);
+    let mut bytes = std::fs::read(&table).unwrap();
+
+    // The samples follow the eight blocks of the keys.
+    let blocks = bytes.windows(5).enumerate().filter(|(_, window)| window == b"LSM\x03\0");
+    let last = blocks.map(|(position, _)| position).nth(8).unwrap();
+    bytes[last + 40] ^= 1;
+    std::fs::write(&table, bytes).unwrap();
+
+    let store = open(directory.path()).unwrap();
+    assert!(runs(&store, &range(0..1))[0].pieces()[0].table.samples(&data_span(&range(0..1))).is_err());
+    assert_eq!(store.measure(&range(0..1)).unwrap().bytes, 4106);
+    assert!(!damaged_partitions(&store)[0]);
+}

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::error::is_shortage;
+use raftyard_testkit::wait_until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs::File;
 use std::process::Command;
+use std::sync::Mutex;
 
 /// Is set in the process that runs only the test with few descriptors.
 const CHILD_VARIABLE: &str = "RAFTYARD_TEST_FEW_DESCRIPTORS";
@@ -40,9 +42,42 @@ fn sync_with_few_descriptors() {
         flush_while_descriptors_return(&store, held);
     }
 
+    commit_during_a_shortage(&store);
+
     store.sync().unwrap();
     crash(store);
     assert!(contents(&open(directory.path()).unwrap()).unwrap() == numbered(0..ROUNDS * ROUND_KEYS));
+
+    read_during_a_shortage(directory.path());
+}
+
+/// The buffers fill up, because no table can be written.
+fn commit_during_a_shortage(store: &LsmStore) {
+    let held = take_all_descriptors();
+
+    std::thread::scope(|scope| {
+        let writer =
+            scope.spawn(|| (0..ROUNDS).for_each(|round| put(store, round * ROUND_KEYS..(round + 1) * ROUND_KEYS)));
+
+        wait_until("the buffers are full", || store.engine.budget.buffered_bytes() >= 8 << 20 || writer.is_finished());
+        drop(held);
+    });
+}
+
+/// The first run of the command has no descriptor for the table, and ends the shortage.
+fn read_during_a_shortage(directory: &Path) {
+    static HELD: Mutex<Vec<File>> = Mutex::new(Vec::new());
+
+    let read = |command: Request<'_>, transaction: &mut Transaction<'_>| {
+        let found = transaction.get(command.key);
+        lock(&HELD).clear();
+        found.map(Option::unwrap_or_default)
+    };
+    let store = LsmStore::open(directory, read, get).unwrap();
+    *lock(&HELD) = take_all_descriptors();
+
+    let response = store.begin().unwrap().apply(Request::new(&key(7), &key(7), &KeyRange::default()));
+    assert_eq!(response.unwrap(), value(7));
 }
 
 fn take_all_descriptors() -> Vec<File> {

@@ -109,7 +109,7 @@ fn many_range_deletions_leave_few_pieces() {
 }
 
 #[test]
-fn a_split_and_a_merge_write_no_table_and_small_partitions_share_one() {
+fn a_split_and_a_merge_write_no_table_and_small_partitions_share_tables() {
     let (directory, store) = new_store();
     for number in 0..500 {
         run(&store, &range(number..number + 1), |transaction| transaction.put(key(number), "value").unwrap());
@@ -121,7 +121,8 @@ fn a_split_and_a_merge_write_no_table_and_small_partitions_share_one() {
         assert_eq!(store.read(Request::new(&partition.start, &Bytes::new(), &partition)).unwrap(), "value");
         assert!(store.engine.forest.trees(&data_span(&partition))[0].span == data_span(&partition));
     }
-    assert_eq!(tables.len(), 1);
+    assert_eq!(tables.len(), 8);
+    assert_eq!(table_files(&directory), tables);
     assert_eq!(contents(&store).unwrap().len(), 500);
 }
 
@@ -200,4 +201,19 @@ fn an_estimate_excludes_overwritten_and_deleted_data() {
 
     delete(&store, 400..600);
     check(400);
+}
+
+#[test]
+fn an_open_table_with_long_keys_keeps_little_in_memory() {
+    let (_directory, store) = new_store();
+    run(&store, &KeyRange::default(), |transaction| {
+        transaction.put("", "a short key comes first").unwrap();
+        (0..500).for_each(|number| transaction.put(value(number), "").unwrap());
+    });
+    flush(&store);
+
+    let runs = runs(&store, &KeyRange::default());
+    let pinned: usize =
+        runs[0].pieces().iter().map(|piece| piece.table.file().unwrap().pinned_block_index_size()).sum();
+    assert!((pinned as u64) < 500 * VALUE_BYTES / 40, "{pinned}");
 }
