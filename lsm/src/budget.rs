@@ -233,7 +233,8 @@ mod tests {
 
     #[test]
     fn each_kind_of_backlog_causes_pressure_and_only_memory_stops_a_writer() {
-        let backlogs: [(fn(&Budget), bool); 3] = [
+        type Backlog = fn(&Budget);
+        let backlogs: [(Backlog, bool); 3] = [
             (|budget| budget.note_buffer(0, 8 << 20), true),
             (|budget| budget.note_unsynced(4 << 20), true),
             (|budget| budget.set_runs_max(100), false),

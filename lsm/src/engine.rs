@@ -9,7 +9,7 @@ use crate::contents::Contents;
 use crate::directory::{Directory, Format};
 use crate::error::{duplicate, is_no_space};
 use crate::forest::Forest;
-use crate::journal::{Epoch, Journal, Unsynced};
+use crate::journal::{Epoch, Journal, StoredTree, Unsynced};
 use crate::keys::{self, Span};
 use crate::lock;
 use crate::migrate::{self, OldJournal};
@@ -291,7 +291,7 @@ impl Engine {
 }
 
 /// The previous process may have left the tables of an interrupted flush or compaction.
-fn discard_unused_tables(folder: &Arc<Folder>, trees: &[(Span, Contents, Unsynced)]) -> io::Result<()> {
+fn discard_unused_tables(folder: &Arc<Folder>, trees: &[StoredTree]) -> io::Result<()> {
     let pieces = trees.iter().flat_map(|(_, contents, _)| contents.pieces());
     let used: HashSet<_> = pieces.map(|piece| piece.table.id).collect();
 

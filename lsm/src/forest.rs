@@ -9,7 +9,7 @@
 use crate::budget::Budget;
 use crate::changes::Changes;
 use crate::contents::Contents;
-use crate::journal::{Epoch, Record, Unsynced};
+use crate::journal::{Epoch, Record, StoredTree, Unsynced};
 use crate::keys::{self, Entry, Span};
 use crate::lock;
 use crate::map::{SharedMap, Value};
@@ -45,7 +45,7 @@ struct Lane {
 
 impl Forest {
     /// The spans must be adjacent, and must cover all keys.
-    pub(crate) fn new(parts: Vec<(Span, Contents, Unsynced)>, budget: &Arc<Budget>) -> Forest {
+    pub(crate) fn new(parts: Vec<StoredTree>, budget: &Arc<Budget>) -> Forest {
         let changed = Arc::default();
 
         let mut trees = Trees::default();

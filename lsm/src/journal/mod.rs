@@ -28,6 +28,8 @@ const SLACK_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 4 << 20 };
 
 /// The epochs start at 1.
 pub(crate) type Epoch = u64;
+/// A tree as it is opened, with the changes that the journal lacks.
+pub(crate) type StoredTree = (Span, Contents, Unsynced);
 
 pub(crate) struct Journal {
     current: JournalFile,
@@ -58,11 +60,8 @@ impl Journal {
         NAMES.iter().map(length).any(|length| length > HEADER_BYTES + EMPTY_FRAME_BYTES_MAX)
     }
 
-    /// Returns the journal and the trees. Each tree comes with the changes that the journal lacks.
-    pub(crate) fn open(
-        directory: &Path,
-        folder: &Arc<Folder>,
-    ) -> io::Result<(Journal, Vec<(Span, Contents, Unsynced)>)> {
+    /// Returns the journal and the trees.
+    pub(crate) fn open(directory: &Path, folder: &Arc<Folder>) -> io::Result<(Journal, Vec<StoredTree>)> {
         let mut files = [JournalFile::open(&directory.join(NAMES[0]))?, JournalFile::open(&directory.join(NAMES[1]))?];
         files.sort_by_key(|file| file.epoch);
         let [mut older, mut newer] = files;

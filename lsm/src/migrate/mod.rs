@@ -13,8 +13,8 @@ pub(crate) use journal::OldJournal;
 use crate::contents::Contents;
 use crate::directory::entries;
 use crate::error::{classify, corrupt};
-use crate::journal::Unsynced;
-use crate::keys::{self, Span};
+use crate::journal::{StoredTree, Unsynced};
+use crate::keys;
 use crate::run::{Piece, Run};
 use crate::table::{Folder, Table};
 use layout::Layout;
@@ -26,7 +26,7 @@ use std::{fs, io};
 use xxhash_rust::xxh3::xxh3_128;
 
 /// Returns the old journal, the tree of the records and the tree of all data.
-pub(crate) fn open(path: &Path, folder: &Arc<Folder>) -> io::Result<(OldJournal, Vec<(Span, Contents, Unsynced)>)> {
+pub(crate) fn open(path: &Path, folder: &Arc<Folder>) -> io::Result<(OldJournal, Vec<StoredTree>)> {
     check_manifest(path)?;
     let config = Config::new(path, SequenceNumberCounter::default(), SequenceNumberCounter::default());
     let AnyTree::Standard(tree) = config.open().map_err(classify)? else {

@@ -253,8 +253,18 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        let Batch { store, batch, cleared } = *self;
-        batch.commit(records)?;
+        self.commit_with(|batch| batch.commit(records))
+    }
+
+    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.commit_with(|batch| batch.commit_separately(records))
+    }
+}
+
+impl<'a> Batch<'a> {
+    fn commit_with(self, commit: impl FnOnce(Box<dyn WriteBatch + 'a>) -> io::Result<()>) -> io::Result<()> {
+        let Batch { store, batch, cleared } = self;
+        commit(batch)?;
 
         store.0.with_flaws(|flaws| cleared.iter().for_each(|range| flaws.forget_cold_damage(range)));
         Ok(())
@@ -275,9 +285,5 @@ impl PartitionSink for Sink {
         self.sink.finish(replaced, records)?;
         self.disk.with_flaws(|flaws| flaws.forget_cold_damage(replaced));
         Ok(())
-    }
-
-    fn commit_separately(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        self.batch.commit_separately(records)
     }
 }
