@@ -2,8 +2,8 @@
 """Operates a cluster of five processes with default settings and a real amount of data, and prints a table.
 
 PROGRAM is an optimised build of one of the example databases: ranges, rocks-ranges or pebbledb. The script fills four
-nodes, and measures their peak load. At half of that load, it adds a fifth node, kills and replaces a node, and restarts
-all nodes in turn. It then measures the peak of the five nodes, and takes a backup at half of that load. It restores the
+nodes, and measures their peak load. At a share of that load, it adds a fifth node, kills and replaces a node, and
+restarts all nodes in turn. It then measures the peak of the five nodes, and takes a backup likewise. It restores the
 backup into five new nodes, removes one of them to measure how quickly an idle cluster copies replicas, and reads all
 data.
 
@@ -123,6 +123,7 @@ class Run:
         self.cleanup = cleanup
         self.values = Values(args.mib, args.seed)
         self.load = Load(self.values.count, args.seed)
+        self.load_share: float = args.load
 
         self.nodes: list[Node] = []
         self.flags: dict[Node, list[str]] = {}
@@ -138,14 +139,14 @@ class Run:
         self.create("old", NODES - 1)
         self.measure("Fill", self.fill)
 
-        self.start_half_load("four nodes")
+        self.start_partial_load("four nodes")
         self.measure("Add a node", self.add_node)
         self.measure("Kill and replace a node", self.replace_node)
         self.measure("Restart all nodes", self.restart_nodes)
         self.load.stop()
 
         # Requests that the earlier steps have held back must not count in the backup's baseline.
-        self.start_half_load("five nodes")
+        self.start_partial_load("five nodes")
         versions = self.load.versions()
         self.measure("Back up", lambda: self.call("backup"))
         self.load.stop()
@@ -156,8 +157,8 @@ class Run:
         self.measure("Remove a node, idle", self.remove_node)
         self.measure("Check all data", lambda: self.load.check_copy(self.values.check(self.load.ports), versions))
 
-    def start_half_load(self, nodes: str) -> None:
-        """Measures the peak load, starts half of it, and measures the baseline for the next step."""
+    def start_partial_load(self, nodes: str) -> None:
+        """Measures the peak load, starts a share of it, and measures the baseline for the next step."""
         for node in self.nodes:
             evict_from_cache(node.directory)
 
@@ -165,8 +166,8 @@ class Run:
         peak = self.measure(f"Peak load, {nodes}", lambda: time.sleep(PEAK_SECONDS))
         self.load.stop()
 
-        self.load.start(peak.rate() / 2)
-        self.measure(f"Half load, {nodes}", lambda: time.sleep(BASELINE_SECONDS))
+        self.load.start(peak.rate() * self.load_share)
+        self.measure(f"Steady load, {nodes}", lambda: time.sleep(BASELINE_SECONDS))
 
     def measure(self, name: str, action: Callable[[], object]) -> Step:
         self.meters = [Meter(node) for node in self.nodes]
@@ -345,7 +346,7 @@ def evict_from_cache(directory: Path) -> None:
 def targets(steps: dict[str, Step], data_mib: float) -> list[tuple[str, float, str, float]]:
     """Returns the name, the result, the relation and the bound of each target."""
     rows: list[tuple[str, float, str, float]] = []
-    for name, before in [("Add a node", steps["Half load, four nodes"]), ("Back up", steps["Half load, five nodes"])]:
+    for name, before in [("Add a node", steps["Steady load, four nodes"]), ("Back up", steps["Steady load, five nodes"])]:
         rows.append((f"{name}: errors", len(steps[name].tally.errors), "≤", 0))
         rows.append((f"{name}: rate / rate before", steps[name].rate() / before.rate(), "≥", 0.8))
         rows.append((f"{name}: p99 / p99 before", steps[name].p99_ms() / before.p99_ms(), "≤", 3))
@@ -387,12 +388,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", metavar="PROGRAM", type=lambda path: Path(path).resolve())
     parser.add_argument("--mib", type=int, default=5120, help="the size of the data (default: 5120)")
+    parser.add_argument("--load", type=float, default=0.5, help="the share of the peak load (default: 0.5)")
     parser.add_argument("--seed", type=int, default=1, help="fixes the data and the clients' choices (default: 1)")
     parser.add_argument("--dir", type=Path, default=TARGET, help="a directory on a disk (default: target)")
 
     args = parser.parse_args()
     if not shutil.which(args.program):
         parser.error(f"{args.program} is not an executable file")
+    if not 0 < args.load <= 1:
+        parser.error("--load must be greater than 0 and at most 1")
     if args.mib < 1:
         parser.error("--mib must be at least 1")
 
