@@ -17,6 +17,8 @@ pub(crate) const CALL_BATCH_KIND: FrameKind = FrameKind::Call;
 pub(crate) const BATCHED_BYTES_MAX: usize = 1 << 10;
 /// Maximum size of a response that is sent in [parts](ReplyPart).
 pub(crate) const RESPONSE_BYTES_MAX: usize = 512 << 20;
+/// The code of [`Response::TooLarge`], which each [`ReplyPart`] also has.
+const TOO_LARGE: u64 = 14;
 
 /// The limits, in the order of their codes.
 const LIMITS: [Limit; 9] = [
@@ -143,7 +145,7 @@ pub(crate) fn encode_reply(id: CallId, response: &Response) -> [[u8; 8]; 5] {
         Response::NoReceiver => [11, 0, 0],
         Response::ShuttingDown => [12, 0, 0],
         Response::Dropped => [13, 0, 0],
-        Response::TooLarge { bytes, bytes_max } => [14, bytes as u64, bytes_max as u64],
+        Response::TooLarge { bytes, bytes_max } => [TOO_LARGE, bytes as u64, bytes_max as u64],
         Response::Discarded => [15, 0, 0],
         Response::Proposed(Err(error)) => encode_propose_error(error),
         Response::Read(Err(error)) => encode_read_error(error),
@@ -183,7 +185,7 @@ impl ReplyPart {
     /// Returns `None` for any other reply, and for a part that lies outside of a valid response.
     #[inline]
     pub(crate) fn read(payload: &[u8], body: &[u8]) -> Option<ReplyPart> {
-        let [boot, number, 14, bytes, _, offset, code, first, second] = numbers(body).ok()? else { return None };
+        let [boot, number, TOO_LARGE, bytes, _, offset, code, first, second] = numbers(body).ok()? else { return None };
         let is_valid = bytes <= RESPONSE_BYTES_MAX as u64 && offset.checked_add(payload.len() as u64)? <= bytes;
 
         let (id, result) = (CallId { boot, number }, [code, first, second]);
@@ -205,7 +207,7 @@ fn read_response([code, first, second]: [u64; 3], response: Bytes) -> Response {
         11 => Response::NoReceiver,
         12 => Response::ShuttingDown,
         13 => Response::Dropped,
-        14 => Response::TooLarge { bytes: first as usize, bytes_max: second as usize },
+        TOO_LARGE => Response::TooLarge { bytes: first as usize, bytes_max: second as usize },
         15 => Response::Discarded,
         _ => read_propose_error([code, first, second])
             .map(|error| Response::Proposed(Err(error)))

@@ -26,7 +26,7 @@ use crate::wire::call::{
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
 use incoming::Incoming;
-use outgoing::{Cancelled, Outgoing};
+use outgoing::{APPLICATION_ROUTE, Cancelled, Outgoing};
 use raftyard_raft::Instant;
 use replies::Replies;
 
@@ -114,9 +114,14 @@ impl Calls {
         remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), FrameError> {
+        let peer = (remote.from.node, remote.core);
+
         if frame.kind == FrameKind::CallReply {
             if let Some(part) = ReplyPart::read(frame.payload, frame.body) {
-                self.outgoing.handle_part(view.cx, remote.from.node, part, frame.payload);
+                if !self.outgoing.handle_part(view.cx, remote.from.node, part, frame.payload) {
+                    let body = encode_cancellation(part.id, APPLICATION_ROUTE);
+                    view.links.send_call(peer, FrameKind::Call, &[], body.as_flattened(), true);
+                }
                 return Ok(());
             }
 
@@ -126,7 +131,10 @@ impl Calls {
         }
 
         if let Some((id, group)) = read_cancellation(frame.body) {
-            self.incoming.cancel(view.cx, group, id.tag(remote.from.node, remote.core));
+            self.replies.cancel(peer, id);
+            if group != APPLICATION_ROUTE {
+                self.incoming.cancel(view.cx, group, id.tag(remote.from.node, remote.core));
+            }
             return Ok(());
         }
 
@@ -215,12 +223,17 @@ impl Calls {
     pub(super) fn handle_link_down(&mut self, cx: &mut Context, links: &Links, link: LinkId) {
         self.incoming.forget_link(link);
         self.outgoing.handle_link_down(cx, links, link);
+
+        // A bulk connection takes the connection for messages with it.
+        if let Some(peer) = links.message_receiver(link).or(links.message_sender(link)) {
+            self.replies.handle_link_down(peer);
+        }
     }
 
     /// Whether a forwarded request is in flight in either direction, or a reply may still be in a send buffer. A shutdown waits for
     /// those, as it does for local requests.
     pub(super) fn is_forwarding(&self, now: Instant) -> bool {
-        self.outgoing.is_forwarding() || self.incoming.is_forwarding(now)
+        self.outgoing.is_forwarding() || self.incoming.is_forwarding(now) || self.replies.is_sending_parts(now)
     }
 
     /// Fails all calls of this core, because it has closed its connections.

@@ -23,7 +23,7 @@ use rustc_hash::FxHashMap;
 use std::collections::hash_map::Entry;
 
 /// The application's calls are routed like a group with this id. No group has it, and it maps to the first core.
-const APPLICATION_ROUTE: GroupId = GroupId(0);
+pub(super) const APPLICATION_ROUTE: GroupId = GroupId(0);
 
 #[derive(Debug, Default)]
 pub(super) struct Outgoing {
@@ -146,11 +146,12 @@ impl Outgoing {
         }
     }
 
-    /// Handles a part of a large reply. While parts arrive, a call with a deadline may last until that deadline.
+    /// Handles a part of a large reply. While parts arrive, a call with a deadline may last until that deadline. Returns
+    /// false if no caller waits for the reply.
     #[cold]
-    pub(super) fn handle_part(&mut self, cx: &mut Context, node: NodeId, part: ReplyPart, payload: &[u8]) {
+    pub(super) fn handle_part(&mut self, cx: &mut Context, node: NodeId, part: ReplyPart, payload: &[u8]) -> bool {
         let is_expected = |sent: &&mut Sent| part.id.boot == cx.config.boot && sent.waiter.share.node == node;
-        let Some(sent) = self.sent.get_mut(&part.id.number).filter(is_expected) else { return };
+        let Some(sent) = self.sent.get_mut(&part.id.number).filter(is_expected) else { return false };
 
         if sent.deadline != Instant::NEVER && !sent.is_disconnected {
             let renewed = cx.now.after(cx.config.proposal_timeout).min(sent.deadline);
@@ -161,6 +162,7 @@ impl Outgoing {
         if let Some(response) = assembly.add(part, payload) {
             self.complete(cx, node, part.id, response);
         }
+        true
     }
 
     /// Sends the calls that have a connection now, and fails those that have waited in vain. Returns whether a call was sent.

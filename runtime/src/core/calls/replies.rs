@@ -2,12 +2,12 @@
 //!
 //! A reply that waits too long loses its data, but is still sent, so that the caller does not wait for its whole timeout.
 //!
-//! A reply beyond `entry_bytes_max` is sent in parts. After each part, it moves to the end of its queue, so it delays
-//! neither the other replies nor the core.
+//! A reply beyond `entry_bytes_max` is sent in parts. Each part takes turns with the other replies, so it delays neither them
+//! nor the core. A core receives one parted reply at a time, because it needs memory for the whole response.
 
 use super::CallView;
 use crate::call::{CallId, Response, Ticket};
-use crate::core::context::Context;
+use crate::core::context::{Context, Phase};
 use crate::core::ids::CoreId;
 use crate::wire::FrameKind;
 use crate::wire::call::{RESPONSE_BYTES_MAX, ReplyPart, encode_reply};
@@ -16,18 +16,25 @@ use std::collections::{BTreeMap, VecDeque};
 
 const PART_BYTES_MAX: usize = 256 << 10;
 
-/// The waiting replies, by the core that sent the calls. Empty queues are removed.
 #[derive(Debug, Default)]
-pub(super) struct Replies(BTreeMap<(NodeId, CoreId), Queue>);
+pub(super) struct Replies {
+    /// The waiting replies, by the core that sent the calls. Empty queues are removed.
+    queues: BTreeMap<(NodeId, CoreId), Queue>,
+    /// A shutdown waits until this time, so that the last part can leave the send buffer.
+    flushed_by: Instant,
+}
 
+/// At most as many replies as both kinds of calls may have in flight.
 #[derive(Debug, Default)]
 struct Queue {
-    /// At most as many as both kinds of calls may have in flight.
+    /// The replies that have one frame.
     replies: VecDeque<Reply>,
-    /// The size of the data of the replies that have one frame. At most `send_buffer_bytes_max`.
+    /// The size of their data. At most `send_buffer_bytes_max`.
     bytes: usize,
-    /// The same for the replies that have parts. At most [`RESPONSE_BYTES_MAX`].
-    parted_bytes: usize,
+    /// The replies that have parts, with at most [`RESPONSE_BYTES_MAX`] in total. Only the first of them is being sent.
+    parted: Vec<Reply>,
+    /// The number of `replies` that were already waiting when the last part was sent.
+    replies_before_part: usize,
 }
 
 #[derive(Debug)]
@@ -43,11 +50,11 @@ struct Reply {
 impl Replies {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.queues.is_empty()
     }
 
     pub(super) fn has_waiting_for(&self, node: NodeId) -> bool {
-        self.0.keys().any(|(to, _)| *to == node)
+        self.queues.keys().any(|(to, _)| *to == node)
     }
 
     /// Sends a reply, or keeps it until it can be sent. If too much data is waiting, the reply only reports that. A large reply does
@@ -62,60 +69,132 @@ impl Replies {
         let to = (ticket.share.node, ticket.core);
         let has_parts = response.data().len() > view.cx.config.entry_bytes_max;
         let mut reply = Reply { id: ticket.id, response, expires: expiry(view.cx), offset: has_parts.then_some(0) };
-        if !has_parts && reply.try_send(view, to, !has_waiting_calls && !self.0.contains_key(&to)) {
+        if !has_parts && reply.try_send(view, to, !has_waiting_calls && !self.queues.contains_key(&to)) {
             return;
         }
 
-        let waiting_bytes = self.0.get_mut(&to).map_or(0, |queue| *queue.bytes_like(&reply));
-        let bytes_max = if has_parts { RESPONSE_BYTES_MAX } else { view.cx.config.send_buffer_bytes_max };
+        let queue = self.queues.get(&to);
+        let (waiting_bytes, bytes_max) = match has_parts {
+            true => (queue.map_or(0, Queue::parted_bytes), RESPONSE_BYTES_MAX),
+            false => (queue.map_or(0, |queue| queue.bytes), view.cx.config.send_buffer_bytes_max),
+        };
         if waiting_bytes + reply.response.data().len() > bytes_max {
             reply.discard();
             if reply.try_send(view, to, true) {
                 return;
             }
         }
-        let queue = self.0.entry(to).or_default();
-        if queue.replies.len() / 2 < view.cx.config.proposals_max {
-            *queue.bytes_like(&reply) += reply.response.data().len();
-            queue.replies.push_back(reply);
+
+        let queue = self.queues.entry(to).or_default();
+        if (queue.replies.len() + queue.parted.len()) / 2 < view.cx.config.proposals_max {
+            queue.push(reply);
         }
     }
 
     /// Sends the waiting replies that can be sent now, and reports those that have expired. Returns whether any left.
     pub(super) fn resume(&mut self, view: &mut CallView<'_>) -> bool {
         let mut has_sent = false;
-        self.0.retain(|&to, queue| {
-            while let Some(mut reply) = queue.replies.pop_front() {
-                let is_expired = reply.expires <= view.cx.now;
-                if is_expired && !reply.response.data().is_empty() {
-                    *queue.bytes_like(&reply) -= reply.response.data().len();
-                    reply.discard();
-                }
-                // If the caller's connection has closed, the caller has already failed its call.
-                let is_dropped = is_expired && !view.links.receives_from(to.0, to.1);
-                if !is_dropped && !reply.try_send(view, to, true) {
-                    queue.replies.push_front(reply);
+
+        self.queues.retain(|&to, queue| {
+            queue.discard_parted(|reply| reply.expires <= view.cx.now);
+
+            loop {
+                let is_part = queue.replies_before_part == 0 && !queue.parted.is_empty();
+                let is_sent = if is_part { queue.try_send_part(view, to) } else { queue.try_send_reply(view, to) };
+                if !is_sent {
                     break;
                 }
 
                 has_sent = true;
-                if reply.offset.is_some_and(|offset| offset < reply.response.data().len()) {
-                    reply.expires = expiry(view.cx);
-                    queue.replies.push_back(reply);
-                } else {
-                    *queue.bytes_like(&reply) -= reply.response.data().len();
+                if is_part {
+                    self.flushed_by = view.cx.now.after(view.cx.config.heartbeat_interval);
                 }
             }
-            !queue.replies.is_empty()
+            !queue.replies.is_empty() || !queue.parted.is_empty()
         });
         has_sent
+    }
+
+    /// Drops the rest of a parted reply whose caller has given up.
+    pub(super) fn cancel(&mut self, from: (NodeId, CoreId), id: CallId) {
+        if let Some(queue) = self.queues.get_mut(&from) {
+            queue.parted.retain(|reply| reply.id != id);
+        }
+    }
+
+    /// Call this when a connection with that core closes. Parts may be lost, or the caller has failed its call.
+    pub(super) fn handle_link_down(&mut self, peer: (NodeId, CoreId)) {
+        if let Some(queue) = self.queues.get_mut(&peer) {
+            queue.discard_parted(|reply| reply.offset != Some(0));
+        }
+    }
+
+    /// Whether a part waits, or may still be in a send buffer.
+    pub(super) fn is_sending_parts(&self, now: Instant) -> bool {
+        now < self.flushed_by || self.queues.values().any(|queue| !queue.parted.is_empty())
     }
 }
 
 impl Queue {
-    /// The counter to which the data of `reply` belongs.
-    const fn bytes_like(&mut self, reply: &Reply) -> &mut usize {
-        if reply.offset.is_some() { &mut self.parted_bytes } else { &mut self.bytes }
+    fn parted_bytes(&self) -> usize {
+        self.parted.iter().map(|reply| reply.response.data().len()).sum()
+    }
+
+    fn push(&mut self, reply: Reply) {
+        if reply.offset.is_some() {
+            self.parted.push(reply);
+        } else {
+            self.bytes += reply.response.data().len();
+            self.replies.push_back(reply);
+        }
+    }
+
+    fn discard_parted(&mut self, is_lost: impl Fn(&Reply) -> bool) {
+        for mut reply in self.parted.extract_if(.., |reply| is_lost(reply)) {
+            reply.discard();
+            self.replies.push_back(reply);
+
+            // The report has no data, so it need not wait for the space that the next part needs.
+            self.replies_before_part = self.replies.len();
+        }
+    }
+
+    fn try_send_part(&mut self, view: &mut CallView<'_>, to: (NodeId, CoreId)) -> bool {
+        let Some(reply) = self.parted.first_mut() else { return false };
+        if !reply.try_send(view, to, true) {
+            return false;
+        }
+
+        if reply.offset == Some(reply.response.data().len()) {
+            self.parted.remove(0);
+        } else if view.cx.phase == Phase::Running {
+            // A shutdown waits for this reply, and the last expiry bounds that wait.
+            reply.expires = expiry(view.cx);
+        }
+
+        self.replies_before_part = self.replies.len();
+        true
+    }
+
+    fn try_send_reply(&mut self, view: &mut CallView<'_>, to: (NodeId, CoreId)) -> bool {
+        let Some(reply) = self.replies.front_mut() else { return false };
+
+        let is_expired = reply.expires <= view.cx.now;
+        if is_expired && !reply.response.data().is_empty() {
+            self.bytes -= reply.response.data().len();
+            reply.discard();
+        }
+
+        // If the caller's connection has closed, the caller has already failed its call.
+        let is_dropped = is_expired && !view.links.receives_from(to.0, to.1);
+        if !is_dropped && !reply.try_send(view, to, true) {
+            return false;
+        }
+
+        self.bytes -= reply.response.data().len();
+        self.replies.pop_front();
+        self.replies_before_part = self.replies_before_part.saturating_sub(1);
+        true
     }
 }
 

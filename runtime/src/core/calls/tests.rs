@@ -320,6 +320,82 @@ fn arriving_parts_prolong_a_call_only_until_its_deadline() {
     }
 }
 
+/// Returns a core that has sent the first parts of its replies to the calls 1 and 2.
+fn with_two_large_replies() -> Fixture {
+    let mut fixture = Fixture::with_small_send_buffer();
+    fixture.host.cx.config.entry_bytes_max = 1000;
+
+    for number in [1, 2] {
+        fixture.receive_call(number, Operation::Application);
+        let ticket = fixture.calls.poll_call().unwrap().ticket();
+        fixture.calls.incoming.give_back(&fixture.host.cx, ticket);
+        fixture.calls.reply(&mut fixture.host.call_view(), ticket, Response::Application(vec![7; 20_000].into()));
+    }
+    fixture.calls.resume(&mut fixture.host.call_view());
+    fixture
+}
+
+/// Sends the waiting replies. Returns the call of each frame, and whether that frame is a part.
+fn remaining_frames(fixture: &mut Fixture) -> Vec<(u64, bool)> {
+    let mut frames = fixture.sent();
+    while !fixture.calls.replies.is_empty() {
+        fixture.calls.resume(&mut fixture.host.call_view());
+        frames.extend(fixture.sent());
+    }
+
+    let replies = frames.iter().filter(|frame| frame.kind == FrameKind::CallReply);
+    replies.map(|frame| (read_reply(&[], &frame.body).unwrap().0.number, !frame.payload.is_empty())).collect()
+}
+
+#[test]
+fn parted_replies_are_sent_one_after_the_other() {
+    assert_eq!(remaining_frames(&mut with_two_large_replies()), [[(1, true); 20], [(2, true); 20]].concat());
+}
+
+#[test]
+fn a_started_reply_is_discarded_when_a_connection_may_have_lost_its_parts() {
+    for is_dialled in [true, false] {
+        let mut fixture = with_two_large_replies();
+        fixture.sent();
+
+        let link = if is_dialled { fixture.link_to_peer() } else { FROM_PEER };
+        let host = &mut fixture.host.parts;
+        fixture.calls.handle_link_down(&mut host.cx, &host.links, link);
+
+        assert_eq!(remaining_frames(&mut fixture), [&[(1, false)][..], &[(2, true); 20]].concat());
+    }
+}
+
+#[test]
+fn a_part_without_a_caller_cancels_the_rest_of_its_reply() {
+    let mut fixture = with_two_large_replies();
+    let part = fixture.sent().into_iter().find(|frame| frame.kind == FrameKind::CallReply).unwrap();
+    fixture.receive(PEER, part.kind, &part.payload, part.body.as_chunks().0);
+
+    let cancellation = fixture.sent().pop().expect("the caller sends a cancellation");
+    fixture.receive(PEER, cancellation.kind, &[], cancellation.body.as_chunks().0);
+
+    assert_eq!(remaining_frames(&mut fixture), [(2, true); 20]);
+}
+
+#[test]
+fn a_shutdown_waits_for_parted_replies_but_not_beyond_their_expiry() {
+    for (step_millis, expected) in [(60, 40..=40), (1000, 1..=19)] {
+        let mut fixture = with_two_large_replies();
+        fixture.host.cx.phase = Phase::Stopping;
+        let started = fixture.host.cx.now;
+
+        let mut parts = 0;
+        while fixture.calls.is_forwarding(fixture.host.cx.now) {
+            parts += fixture.sent_replies().iter().filter(|reply| **reply != Response::Discarded).count();
+            fixture.pass(Duration::from_millis(step_millis));
+        }
+
+        assert!(expected.contains(&parts), "{parts}");
+        assert!(fixture.host.cx.now.since(started) <= fixture.host.cx.config.proposal_timeout);
+    }
+}
+
 #[test]
 fn burst_of_large_replies_keeps_the_send_buffer_short_and_every_caller_gets_a_result() {
     let mut fixture = Fixture::with_small_send_buffer();
