@@ -21,7 +21,8 @@ use timing::{REMEMBERED_FOR, SMALL_BYTES, Timing};
 const FAILURES_MIN: u32 = 2;
 /// An error's text is cut to this many characters, because every poll carries it.
 const ERROR_CHARS_MAX: usize = 200;
-/// A commit of this size is reported at once, because admission control must learn quickly that commands are expensive.
+/// A job with a commit of this size updates the gauge as soon as that job ends, because admission control must learn quickly
+/// that commands are expensive.
 const REPORTED_BYTES_MIN: usize = BATCH_BYTES_MAX / 4;
 
 pub(crate) struct Monitor {
@@ -326,10 +327,12 @@ impl Timer<'_> {
         state.timing.set_written_bytes(number, self.written_bytes);
         state.timing.end(number, now);
 
-        if self.monitor.clock.get().is_some()
-            && let Some(commands) = state.timing.commands_per_batch()
-        {
-            self.monitor.gauge.set_capacity(commands, state.timing.commands_per_second());
+        if self.monitor.clock.get().is_some() {
+            match state.timing.commands_per_batch() {
+                Some(commands) => self.monitor.gauge.set_capacity(commands, state.timing.commands_per_second()),
+                None if state.timing.has_measured_commands() => self.monitor.gauge.set_unmeasured(),
+                None => {}
+            }
         }
 
         if let Entry::Core(own) = self.entry {

@@ -29,6 +29,8 @@ use std::sync::Arc;
 pub(crate) struct Transaction<'a> {
     pub(super) local: &'a Local,
     batch: Option<Box<dyn WriteBatch + 'a>>,
+    /// The size of the responses that the commit of `batch` stores for exactly-once commands.
+    response_bytes: usize,
     partitions: OrderedMap<GroupId, Option<Hosted>>,
     /// The new positions of other partitions, which this transaction does not use again before it commits.
     positions: Vec<Change>,
@@ -74,6 +76,7 @@ impl<'a> Transaction<'a> {
         Ok(Transaction {
             local,
             batch: None,
+            response_bytes: 0,
             partitions: OrderedMap::new(),
             positions: Vec::new(),
             records: Changes::new(),
@@ -120,7 +123,15 @@ impl<'a> Transaction<'a> {
             return Ok(());
         }
         let batch = self.batch.take().map_or_else(|| self.begin_batch(), Ok)?;
-        self.timer.note_written_bytes(batch.written_bytes());
+        let response_bytes = std::mem::take(&mut self.response_bytes);
+
+        match written_bytes(&*batch) {
+            None => self.local.monitor.gauge().set_unmeasured(),
+            // A store that counts nothing must not appear to count because of the responses.
+            Some(0) => {}
+            Some(bytes) => self.timer.note_written_bytes(bytes.saturating_add(response_bytes)),
+        }
+
         self.write(|records, is_separable| match is_separable {
             true => batch.commit_separately(records),
             false => batch.commit(records),
@@ -130,7 +141,8 @@ impl<'a> Transaction<'a> {
     /// Whether the open batch must be committed before it gets another command.
     #[inline]
     pub(super) fn is_batch_full(&self) -> bool {
-        self.batch.as_ref().is_some_and(|batch| batch.written_bytes() >= BATCH_BYTES_MAX)
+        let bytes = self.batch.as_deref().and_then(written_bytes);
+        bytes.is_some_and(|bytes| bytes.saturating_add(self.response_bytes) >= BATCH_BYTES_MAX)
     }
 
     /// Like [`commit`](Transaction::commit), but `write` stores the changed records. No batch may be open.
@@ -432,6 +444,8 @@ impl<'a> Transaction<'a> {
         response: &[u8],
         is_checked: bool,
     ) {
+        self.response_bytes += response.len();
+
         let needs_image = !is_checked && self.local.writer.commits_separately();
         let states = self.local.writer.aux_states();
         let aux = self.aux.get_or_insert_default();
@@ -527,6 +541,12 @@ impl<'a> Transaction<'a> {
         let names = (!names.is_empty()).then_some(names);
         self.records.insert(Key::SeenHead, Some(encode_extended(head, names)));
     }
+}
+
+/// Returns `None` if the store does not count its bytes.
+#[inline]
+fn written_bytes(batch: &dyn WriteBatch) -> Option<usize> {
+    Some(batch.written_bytes()).filter(|bytes| *bytes != usize::MAX)
 }
 
 fn position_change((group, hosted): (&GroupId, &Option<Hosted>)) -> Change {

@@ -8,9 +8,9 @@ use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Cluster, KeyRange, PartitionSink, PartitionStore, RecordChange, Request, RequestError, Size, WriteBatch,
 };
-use raftyard_node::Bytes;
 use raftyard_node::errors::Cause;
 use raftyard_node::machine::SnapshotSource;
+use raftyard_node::{Bytes, NodeId};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -31,6 +31,10 @@ struct PressedStore {
 struct State {
     bytes_per_command: usize,
     largest_commit: usize,
+    /// Replaces the response to each command.
+    response: Option<Bytes>,
+    /// The size of the records in the commit that has had the most.
+    record_bytes_max: usize,
     /// The number of commits with commands that succeed before one fails.
     commits_until_failure: Option<usize>,
 }
@@ -83,8 +87,11 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        self.bytes += self.store.state().bytes_per_command;
-        self.inner.apply(command)
+        let response = self.inner.apply(command)?;
+        let state = self.store.state();
+
+        self.bytes += state.bytes_per_command;
+        Ok(state.response.clone().unwrap_or(response))
     }
 
     fn written_bytes(&self) -> usize {
@@ -99,6 +106,9 @@ impl WriteBatch for Batch<'_> {
         catch_up_clock();
         let mut state = self.store.state();
         state.largest_commit = state.largest_commit.max(self.bytes);
+
+        let record_bytes = records.iter().flat_map(|record| &record.value).map(Bytes::len).sum();
+        state.record_bytes_max = state.record_bytes_max.max(record_bytes);
 
         if let Some(remaining) = state.commits_until_failure.filter(|_| self.bytes > 0) {
             state.commits_until_failure = remaining.checked_sub(1);
@@ -159,7 +169,7 @@ fn a_batch_is_committed_in_parts_and_each_command_is_applied_once_although_a_lat
     for is_concurrent in [false, true] {
         for commits_until_failure in [None, Some(1), Some(2), Some(5)] {
             let Fixture { simulation, nodes, stores } = Fixture::start(1, "hp", is_concurrent);
-            *stores[0].state() = State { bytes_per_command: MIB, largest_commit: 0, commits_until_failure };
+            *stores[0].state() = State { bytes_per_command: MIB, commits_until_failure, ..State::default() };
             simulation.set_batch_cost(1, BatchCost { fixed: Duration::from_millis(1), ..BatchCost::default() });
 
             let propose = |key: &u8| nodes[0].propose_exactly_once(vec![*key], "x");
@@ -227,19 +237,91 @@ fn a_burst_of_cheap_commands_is_not_delayed_for_long() {
 
 #[test]
 fn no_outcome_is_unknown_in_a_burst_of_tiny_commands_that_write_a_lot() {
-    for (count, splits, first_speed) in [(1, "", 1000.0), (3, "dgjmpsv", 1000.0), (3, "dgjmpsv", 20.0)] {
+    let cases = [(1, "", 1000.0), (3, "dgjmpsv", 1000.0), (3, "dgjmpsv", 20.0)];
+
+    for ((count, splits, first_speed), earlier_commands) in cases.into_iter().flat_map(|case| [(case, 50), (case, 0)]) {
         let fixture = Fixture::start(count, splits, true);
         fixture.set_speed(100, 200.0);
-        (0..50).for_each(|number| _ = fixture.propose(number).wait_on(&fixture.simulation).unwrap());
+        (0..earlier_commands).for_each(|number| _ = fixture.propose(number).wait_on(&fixture.simulation).unwrap());
 
         // A store may be fast until its buffers are full.
         fixture.set_speed(MIB, first_speed);
         let burst = futures_util::future::join_all((0..300).map(|number| fixture.propose(number)));
         let results = fixture.simulation.interrupt(burst, Duration::from_millis(100), || fixture.set_speed(MIB, 20.0));
 
-        results
-            .iter()
-            .for_each(|result| assert_applied_or_overloaded(result, &format!("{count} nodes, {first_speed} MiB/s")));
+        let case = format!("{count} nodes, {first_speed} MiB/s, {earlier_commands} earlier commands");
+        results.iter().for_each(|result| assert_applied_or_overloaded(result, &case));
         assert!(results.iter().filter(|result| result.is_ok()).count() > 200);
     }
+}
+
+#[test]
+fn the_responses_of_exactly_once_commands_fill_a_batch() {
+    let Fixture { simulation, nodes, stores } = Fixture::start(1, "dgjmpsv", true);
+    *stores[0].state() = State { bytes_per_command: 1, response: Some(vec![7; MIB].into()), ..State::default() };
+    simulation.set_batch_cost(1, BatchCost { fixed: Duration::from_millis(1), ..BatchCost::default() });
+
+    let propose = |key: &u8| nodes[0].propose_exactly_once(vec![*key], "x");
+    let burst = futures_util::future::join_all(KEYS.repeat(2).iter().map(propose));
+    assert!(burst.wait_on(&simulation).iter().all(Result::is_ok));
+
+    let state = stores[0].state();
+    assert_eq!(state.largest_commit, 4, "a commit had {} bytes of records", state.record_bytes_max);
+}
+
+#[test]
+fn saturated_partitions_share_the_store_equally() {
+    const CLIENTS_PER_PARTITION: usize = 40;
+
+    for splits in ["dgjmpsv", "bcdefghijklmnopqrstuvwxyz"] {
+        let fixture = Fixture::start(1, splits, true);
+        fixture.set_speed(MIB, 40.0);
+        fixture.propose(0).wait_on(&fixture.simulation).unwrap();
+
+        let keys = format!("a{splits}").into_bytes();
+        let propose = |at: usize| fixture.nodes[0].propose(vec![keys[at]], "x").map(move |result| (at, result));
+        let mut requests: FuturesUnordered<_> =
+            (0..keys.len()).flat_map(|at| [at; CLIENTS_PER_PARTITION]).map(propose).collect();
+        let mut applied = vec![0; keys.len()];
+
+        let end = fixture.simulation.now() + Duration::from_secs(8);
+        fixture.simulation.wait_until("the end of the load", || {
+            while let Some((at, result)) = requests.next().now_or_never().flatten() {
+                assert_applied_or_overloaded(&result, splits);
+                applied[at] += usize::from(result.is_ok());
+                requests.push(propose(at));
+            }
+            fixture.simulation.now() >= end
+        });
+
+        // The store could have applied 320 commands.
+        assert!(applied.iter().all(|count| *count >= 200 / keys.len()), "{applied:?}");
+    }
+}
+
+#[test]
+fn partitions_without_a_majority_do_not_keep_another_partition_from_the_store() {
+    let fixture = Fixture::start(5, "bcdefghijklmno", true);
+    let Fixture { simulation, nodes, .. } = &fixture;
+
+    let propose = |key: &'static str| nodes[0].propose(key, "x");
+    fixture.set_speed(MIB, 40.0);
+    ["a", "d", "f", "k"].into_iter().for_each(|key| _ = propose(key).wait_on(simulation).unwrap());
+
+    // The first node leads "a", "f" and "k" with the next two nodes, and now also "d" with the last two nodes.
+    let group = nodes[0].status().wait_on(simulation).unwrap().partitions[3].descriptor.group();
+    nodes[3].node().group(group).transfer_leadership(NodeId(1)).wait_on(simulation).unwrap();
+
+    [2, 3].into_iter().for_each(|node| simulation.cut_off(node, true));
+    let _stuck: Vec<_> = ["a", "f", "k"].repeat(20).into_iter().map(|key| propose(key).start()).collect();
+    simulation.run_for(Duration::from_millis(10));
+
+    // The store needs half a second for these commands.
+    let started = simulation.now();
+    let burst = futures_util::future::join_all(["d"; 20].map(propose));
+    burst.wait_on(simulation).into_iter().for_each(|result| _ = result.unwrap());
+
+    let took = simulation.now() - started;
+    assert!(took < Duration::from_millis(950), "{took:?}");
+    assert_eq!(nodes[0].leader_of(b"d"), Some(NodeId(1)));
 }

@@ -71,6 +71,8 @@ pub(super) struct Context {
     pub(super) throughput: CoreThroughput,
     /// The number of proposals that the leaders may have in flight, given what the store's commands write.
     pub(super) store_window: usize,
+    /// The proposals in flight that do not count against that window, because they do not commit.
+    pub(super) stuck_proposals: usize,
     /// The calls of a store, which all groups share.
     pub(super) store_cost: CallCost,
     pub(super) targets: Targets,
@@ -95,6 +97,7 @@ impl Context {
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),
             store_window: usize::MAX,
+            stuck_proposals: 0,
             store_cost: CallCost::default(),
             targets: Targets::new(&config),
             proposal_nanos: Instant(0).after(config.proposal_timeout).0,

@@ -27,6 +27,8 @@ pub struct Gauge {
     /// The total weight of the jobs that have used this budget, and of those that have used the previous budget.
     weight: AtomicUsize,
     previous_weight: AtomicUsize,
+    /// Whether the store reports its written bytes. This is assumed until the store has shown that it does not.
+    may_report_bytes: AtomicBool,
     commands_per_batch: AtomicUsize,
     commands_per_second: AtomicUsize,
 }
@@ -42,6 +44,7 @@ impl Gauge {
             budget_bytes: AtomicUsize::new(budget_bytes),
             weight: AtomicUsize::new(0),
             previous_weight: AtomicUsize::new(0),
+            may_report_bytes: AtomicBool::new(true),
             commands_per_batch: AtomicUsize::new(usize::MAX),
             commands_per_second: AtomicUsize::new(0),
         }
@@ -72,16 +75,27 @@ impl Gauge {
     pub fn set_capacity(&self, commands_per_batch: usize, commands_per_second: usize) {
         self.commands_per_batch.store(commands_per_batch, Relaxed);
         self.commands_per_second.store(commands_per_second, Relaxed);
+        self.may_report_bytes.store(true, Relaxed);
     }
 
-    /// The number of commands that the store applies within `time`, but at least one batch and at most two. Returns
-    /// `None` unless the store has reported its capacity.
+    /// Reports that the store does not count its written bytes, so that the cores need not wait for its capacity.
+    #[inline]
+    pub fn set_unmeasured(&self) {
+        // All cores call this with every batch, and must not contend for the cache line.
+        if self.may_report_bytes.load(Relaxed) {
+            self.may_report_bytes.store(false, Relaxed);
+        }
+    }
+
+    /// The number of commands that the store applies within `time`, but at least one batch and at most two. It is
+    /// `usize::MAX` until the store has reported its capacity. Returns `None` if the store counts no bytes.
     #[inline]
     pub(crate) fn commands_within(&self, time: Duration) -> Option<usize> {
         let commands = self.commands_per_second.load(Relaxed) as f64 * time.as_secs_f64();
         let batch = self.commands_per_batch.load(Relaxed);
 
-        (batch < usize::MAX).then(|| (commands as usize).clamp(batch, batch.saturating_mul(QUEUED_BATCHES_MAX)))
+        let commands = (commands as usize).clamp(batch, batch.saturating_mul(QUEUED_BATCHES_MAX));
+        self.may_report_bytes.load(Relaxed).then_some(commands)
     }
 
     pub(crate) fn is_busy(&self) -> bool {

@@ -223,6 +223,10 @@ impl Timing {
         (self.written_bytes > 0.0).then_some(commands as usize)
     }
 
+    pub(super) fn has_measured_commands(&self) -> bool {
+        self.commands > 0.0
+    }
+
     pub(super) fn commands_per_second(&self) -> usize {
         (self.commands.max(1.0) / self.seconds) as usize
     }

@@ -158,15 +158,30 @@ impl Admission {
             return;
         }
         self.blocked_at = None;
+
+        // The groups share a store's window, so a group that has used it must wait behind the groups that found it full.
+        let takes_turns = view.cx.store_window < usize::MAX;
+        let share = view.cx.store_window.div_ceil(self.backlog.group_count().max(1));
+        let mut had_turn = Vec::new();
+
         let (mut served, mut are_blocked) = (0, true);
         for _ in 0..self.backlog.group_count() {
             if served >= SERVED_MAX && view.cx.phase == Phase::Running {
-                return;
+                are_blocked = false;
+                break;
             }
-            let Some(group) = self.backlog.begin_service() else { return };
-            are_blocked &= self.serve(view, group, &mut served);
-            self.backlog.end_service(group);
+            let Some(group) = self.backlog.begin_service() else { break };
+            let in_flight = view.replicas.proposals;
+            are_blocked &= self.serve(view, group, in_flight.saturating_add(share), &mut served);
+
+            if takes_turns && view.replicas.proposals > in_flight {
+                had_turn.push(group);
+            } else {
+                self.backlog.end_service(group);
+            }
         }
+
+        had_turn.into_iter().for_each(|group| self.backlog.end_service(group));
         self.blocked_at = (are_blocked && self.backlog.group_count() > 0).then_some(completed);
     }
 
@@ -178,8 +193,15 @@ impl Admission {
         }
     }
 
-    /// Adds the number of served proposals to `served`. Returns false if the next turn could serve more of the group's proposals.
-    fn serve(&mut self, view: &mut AdmissionView<'_>, group: GroupId, served: &mut usize) -> bool {
+    /// Appends a group's proposals until the core has `proposals_max` in flight, and adds the number of served proposals to
+    /// `served`. Returns false if the next turn could serve more of the group's proposals.
+    fn serve(
+        &mut self,
+        view: &mut AdmissionView<'_>,
+        group: GroupId,
+        proposals_max: usize,
+        served: &mut usize,
+    ) -> bool {
         while let Some(next) = self.backlog.front(group) {
             // If the group is gone or has failed, all of its proposals are taken and refused.
             let serves = |row: &Row| view.cx.phase == Phase::Running && view.replicas[*row].runs();
@@ -210,6 +232,7 @@ impl Admission {
                 || view.cx.is_early(next.deadline.at, next.expires)
                     && leader.is_some_and(|row| would_be_late(view.cx, view.replicas, row, 0, next.deadline.at));
             let has_room = !(is_blocked || misses_deadline || (is_late && leader.is_some()))
+                && view.replicas.proposals < proposals_max
                 && row.is_none_or(|row| !has_used_share(view.cx, view.replicas, view.wal, row));
             if !has_room && !is_late && !misses_deadline {
                 return is_blocked;

@@ -115,7 +115,7 @@ impl Admission {
             cx.answer(Answer::Propose(abandoned.reply, Err(ProposeError::NotProposed(out_of_time(cx)))));
         }
 
-        self.store_window.handle_heartbeat(cx, replicas.proposals);
+        self.store_window.handle_heartbeat(cx, replicas);
         self.waiting_time.review(cx, replicas, &mut self.backlog);
         // A window also opens when a leader steps down or a proposal times out.
         self.blocked_at = None;

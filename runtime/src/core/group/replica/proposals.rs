@@ -98,6 +98,14 @@ impl Replica {
         Some((end.wrapping_sub(start), now.since(self.pending.front()?.work.appended_at)))
     }
 
+    /// The number of waiting proposals that are not committed, and the age of the oldest of them in ticks.
+    pub(in crate::core) fn uncommitted_proposals(&self, now: Tick) -> Option<(usize, u32)> {
+        let committed = self.pending.partition_point(|pending| pending.position.index <= self.raft.commit());
+        let oldest = self.pending.get(committed)?;
+
+        Some((self.pending.len() - committed, now.since(oldest.work.appended_at)))
+    }
+
     /// The units of the oldest waiting proposal, or zero.
     #[inline(always)]
     pub(in crate::core) fn first_units(&self) -> u32 {
