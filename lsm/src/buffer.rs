@@ -49,6 +49,13 @@ impl Buffer {
         self.entries.for_each(span, &mut |key, value| visit(key, as_bytes(value)));
     }
 
+    /// Prepares the CPU's cache for writing these entries.
+    pub(crate) fn prefetch(&self, entries: &[Entry]) {
+        if entries.len() > 1 {
+            self.entries.prefetch(entries.iter().map(|(key, _)| &key[..]));
+        }
+    }
+
     #[inline]
     pub(crate) fn insert(&mut self, key: &[u8], value: Option<&Slice>) {
         let stored = match value {

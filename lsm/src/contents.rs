@@ -71,16 +71,16 @@ impl Contents {
 
     /// A deletion leaves no entry, unless an older layer may have the key.
     #[inline]
-    pub(crate) fn write(&mut self, key: Slice, value: Option<Slice>) {
+    pub(crate) fn write(&mut self, key: &Slice, value: Option<&Slice>) {
         let may_be_older = |key: &Slice| {
             let is_frozen = self.frozen.as_ref().is_some_and(|frozen| frozen.contains(key));
             is_frozen || self.runs.iter().any(|run| run.piece_of(key).is_some())
         };
 
-        if value.is_some() || may_be_older(&key) {
-            self.active.insert(&key, value.as_ref());
+        if value.is_some() || may_be_older(key) {
+            self.active.insert(key, value);
         } else {
-            self.active.remove(&keys::only(&key));
+            self.active.remove(&keys::only(key));
         }
     }
 

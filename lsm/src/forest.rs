@@ -158,9 +158,12 @@ impl Forest {
             touched.dedup_by_key(|tree| Arc::as_ptr(tree));
         }
 
-        let mut writes = writes.into_iter().peekable();
+        let writes = Vec::from_iter(writes);
+        let mut rest = &writes[..];
         for tree in touched {
-            let own = std::iter::from_fn(|| writes.next_if(|(key, _)| keys::compare(key, &tree.span.end).is_lt()));
+            let count = rest.iter().take_while(|(key, _)| keys::compare(key, &tree.span.end).is_lt()).count();
+            let own;
+            (own, rest) = rest.split_at(count);
             tree.commit(&cleared, &ingested, own);
         }
     }
@@ -226,7 +229,7 @@ impl Forest {
         latest.extend(records.into_iter().map(|(_, record)| record));
 
         let tree = self.trees(&keys::record_span()).remove(0);
-        tree.commit(&[], &Run::default(), latest.into_iter());
+        tree.commit(&[], &Run::default(), &Vec::from_iter(latest));
         tree
     }
 }

@@ -9,10 +9,13 @@ use crate::keys::{self, Entry, Span};
 use crate::lock;
 use crate::run::{Piece, Run, Runs};
 use crossbeam_queue::SegQueue;
+use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+/// A commit loads the places of this many entries into the CPU's cache at once.
+const PREFETCHED_ENTRIES: usize = 16;
 /// Maximum number of deletions that one trim removes from the buffer, which it does under the tree's lock.
 const TRIMMED_KEYS_MAX: usize = 8192;
 
@@ -89,7 +92,7 @@ impl Tree {
 
     /// Deletes the spans, adds the tree's part of `ingested`, and then writes the entries. Readers see all or nothing.
     #[inline]
-    pub(crate) fn commit(self: &Arc<Tree>, cleared: &[Span], ingested: &Run, entries: impl Iterator<Item = Entry>) {
+    pub(crate) fn commit(self: &Arc<Tree>, cleared: &[Span], ingested: &Run, entries: &[Entry]) {
         self.change(|state| {
             for span in cleared.iter().filter_map(|span| keys::intersection(span, &self.span)) {
                 state.clear(&span, span == self.span);
@@ -99,10 +102,9 @@ impl Tree {
                 state.add_run(Run::new(ingested.within(&self.span).collect()));
             }
 
-            for (key, value) in entries {
-                state.may_have_garbage |= value.is_none();
-                state.unsynced.write(&key, value.as_deref());
-                state.contents.write(key, value);
+            for chunk in entries.chunks(PREFETCHED_ENTRIES) {
+                state.contents.active.prefetch(chunk);
+                chunk.iter().for_each(|(key, value)| state.write(key, value.as_ref()));
             }
         });
     }
@@ -119,7 +121,7 @@ impl Tree {
 
             let deletions = state.contents.active.scan(span.clone(), Direction::Forward);
             let deletions: Vec<Entry> = deletions.take(TRIMMED_KEYS_MAX).filter(|(_, value)| value.is_none()).collect();
-            deletions.into_iter().for_each(|(key, _)| state.contents.write(key, None));
+            deletions.into_iter().for_each(|(key, _)| state.contents.write(&key, None));
         });
     }
 
@@ -275,6 +277,13 @@ impl State {
     #[inline]
     fn is_changed(&self) -> bool {
         !self.is_retired && self.unsynced.is_needed(&self.contents)
+    }
+
+    #[inline]
+    fn write(&mut self, key: &Slice, value: Option<&Slice>) {
+        self.may_have_garbage |= value.is_none();
+        self.unsynced.write(key, value.map(Slice::as_slice));
+        self.contents.write(key, value);
     }
 
     fn clear(&mut self, span: &Span, is_whole_tree: bool) {

@@ -146,7 +146,9 @@ impl<'a> Replay<'a> {
     fn contents(&self, span: &Span, runs: Vec<Run>) -> Contents {
         let mut contents = Contents { runs: Arc::new(runs), ..Contents::default() };
 
-        self.buffer.scan(span.clone(), Direction::Forward).for_each(|(key, value)| contents.write(key, value));
+        self.buffer
+            .scan(span.clone(), Direction::Forward)
+            .for_each(|(key, value)| contents.write(&key, value.as_ref()));
         contents
     }
 

@@ -10,6 +10,7 @@ pub(crate) use page::{INLINE_BYTES_MAX, Value};
 use crate::keys::{self, Span};
 use page::{ENTRIES_MAX, Page};
 use raftyard_cluster::Direction;
+use raftyard_node::service::prefetch;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -48,6 +49,25 @@ impl<T: Clone> SharedMap<T> {
         self.root.floor(key)
     }
 
+    /// Walks to the entries of several keys side by side, so that their cache misses overlap.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut paths: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
+
+        while !paths.is_empty() {
+            paths.retain_mut(|(key, node)| match node {
+                Node::Leaf(entries) => {
+                    entries.prefetch_entry(key);
+                    false
+                }
+                Node::Branch(children) => {
+                    *node = children.object(floor_index(children, key).unwrap_or(0));
+                    prefetch(*node);
+                    true
+                }
+            });
+        }
+    }
+
     /// Passes the previous value to `replaced`, if there is one.
     pub(crate) fn insert(&mut self, key: &[u8], value: Value<'_, T>, replaced: impl FnOnce(Value<'_, &T>)) {
         let Some(sibling) = Arc::make_mut(&mut self.root).insert(key, value, true, replaced) else { return };
@@ -82,7 +102,7 @@ impl<T: Clone> SharedMap<T> {
 
     /// Returns the entries in `span` as they are now.
     pub(crate) fn scan(&self, span: Span, direction: Direction) -> Cursor<T> {
-        let mut cursor = Cursor { path: Vec::new(), span, direction, leaves: 0 };
+        let mut cursor = Cursor { path: Vec::new(), span, direction };
         cursor.enter(Arc::clone(&self.root));
         cursor
     }
@@ -190,8 +210,6 @@ pub(crate) struct Cursor<T> {
     path: Vec<(Arc<Node<T>>, Range<usize>)>,
     span: Span,
     direction: Direction,
-    /// The number of leaves that the scan has entered.
-    leaves: usize,
 }
 
 impl<T> Cursor<T> {
@@ -205,6 +223,9 @@ impl<T> Cursor<T> {
                 (None, _) => drop(self.path.pop()),
                 (Some(index), Node::Leaf(entries)) => return Some(convert(entries.key(index), entries.value(index))),
                 (Some(index), Node::Branch(children)) => {
+                    keys::advance(&mut indexes.clone(), self.direction)
+                        .inspect(|next| prefetch(&**children.object(*next)));
+
                     let child = Arc::clone(children.object(index));
                     self.enter(child);
                 }
@@ -215,12 +236,9 @@ impl<T> Cursor<T> {
     fn enter(&mut self, node: Arc<Node<T>>) {
         let indexes = match &*node {
             Node::Leaf(entries) => {
-                // Many scans need only their first entry.
-                self.leaves += 1;
-                if self.leaves > 1 {
-                    entries.touch();
-                }
-                entries_in(entries, &self.span)
+                let indexes = entries_in(entries, &self.span);
+                entries.prefetch_entries(indexes.clone());
+                indexes
             }
             Node::Branch(children) => children_in(children, &self.span),
         };

@@ -1,5 +1,6 @@
 //! The sorted entries of one node, packed so that a search has few cache misses.
 
+use raftyard_node::service::prefetch;
 use std::ops::Range;
 
 pub(super) const ENTRIES_MAX: usize = 32;
@@ -112,10 +113,9 @@ impl<T> Page<T> {
     /// Returns the index of `key`, or else the index at which it would be inserted.
     #[inline]
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        // Unlike a binary search, this loop loads all cache lines at once.
         let head = head_of(key, self.prefix_length);
         let heads = &self.heads[..self.count];
-        let mut index = heads.iter().filter(|own| **own < head).count();
+        let mut index = self.heads_below(head);
 
         while heads.get(index) == Some(&head) {
             match self.key(index).cmp(key) {
@@ -134,11 +134,25 @@ impl<T> Page<T> {
         })
     }
 
-    /// Passes all bytes through the CPU's cache, so that the misses of a scan overlap.
-    pub(super) fn touch(&self) {
-        const LINE_BYTES: usize = 64;
+    /// Starts to load the bytes that a search for `key` will probably compare.
+    #[inline]
+    pub(super) fn prefetch_entry(&self, key: &[u8]) {
+        let index = self.heads_below(head_of(key, self.prefix_length));
 
-        std::hint::black_box(self.bytes.iter().step_by(LINE_BYTES).fold(0, |all, byte| all ^ byte));
+        if let Some(slot) = self.slots[..self.count].get(index) {
+            prefetch(&self.bytes[slot.key().start..slot.inline().end]);
+        }
+    }
+
+    /// Starts to load some entries, so that the cache misses of a scan overlap.
+    pub(super) fn prefetch_entries(&self, indexes: Range<usize>) {
+        self.slots[indexes].iter().for_each(|slot| prefetch(&self.bytes[slot.key().start..slot.inline().end]));
+    }
+
+    /// Unlike a binary search, this loop loads all cache lines at once.
+    #[inline]
+    fn heads_below(&self, head: u64) -> usize {
+        self.heads[..self.count].iter().filter(|own| **own < head).count()
     }
 }
 
