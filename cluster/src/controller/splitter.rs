@@ -142,12 +142,13 @@ impl Splitter {
         let range = record.descriptor.range.clone();
         let key_bytes_max = self.key_bytes_max;
 
+        let epoch = self.integrity.epoch();
         let measure = move |store: &BlockingStore| measure(store, group, &range, &settings, samples, key_bytes_max);
         let (bytes, key) = match self.storage.unblock(measure).await {
             Ok(measured) => measured,
             Err(error) => {
                 tracing::warn!(%group, %error, "cannot measure a partition");
-                self.integrity.note_store_error(&record.descriptor, &error, None);
+                self.integrity.note_view_error(epoch, &record.descriptor, &error);
                 local.activities().note_outdated_report(group);
                 return Work::Done;
             }

@@ -1,6 +1,6 @@
 //! The views of partitions that backups and comparisons are reading from this node.
 
-use super::{Local, Symptom};
+use super::{DataEpoch, Local, Symptom};
 use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Content, Phase, Record, Reply, capture_id};
@@ -78,6 +78,7 @@ struct Capture {
     record: Arc<Record>,
     content: Content,
     view: io::Result<View>,
+    epoch: DataEpoch,
     /// The replica's mark when the view was taken, or its quarantine since then. The view may outlive a repair.
     mark: Mark,
     last_use: u64,
@@ -146,16 +147,19 @@ impl Captures {
         }
         drop(self.take(id));
 
+        let epoch = local.integrity.epoch();
         let mark = local.mark_of(record);
         let record = Arc::clone(record);
-        self.keep(local, Capture { id, record, content, view, mark, last_use: 0, is_recently_used: true });
+        self.keep(local, Capture { id, record, content, view, epoch, mark, last_use: 0, is_recently_used: true });
     }
 
     /// Returns the next chunk of a snapshot, or `None` after the last chunk. This blocks.
     pub(crate) fn read(&self, local: &Local, id: u64, number: u64, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let gone = || io::Error::other("the node no longer has the snapshot");
         let capture = self.take(id).ok_or_else(gone)?;
-        let note = |error: &_| local.note_store_error(&capture.record.descriptor, error, Some(Symptom::Snapshot));
+        let note = |error: &_| {
+            local.note_view_error(capture.epoch, &capture.record.descriptor, error, Some(Symptom::Snapshot));
+        };
 
         let mut chunks = match capture.view.inspect_err(note)? {
             View::Snapshot(chunks) if matches!(chunks.next_number.checked_sub(number), Some(0 | 1)) => chunks,
@@ -179,10 +183,11 @@ impl Captures {
         let Some(capture) = self.take(id) else { return Some(Digest::Missing) };
         let failed = |error: io::Error| {
             let symptom = if capture.content == Content::Snapshot { Symptom::Snapshot } else { Symptom::Checksum };
-            local.note_store_error(&capture.record.descriptor, &error, (!is_probe).then_some(symptom));
+            let symptom = (!is_probe).then_some(symptom);
+            let is_attached = local.note_view_error(capture.epoch, &capture.record.descriptor, &error, symptom);
 
-            let is_explained = StoreErrorKind::of(&error).is_some();
-            Some(if is_explained { Digest::Missing } else { Digest::Failed(error.to_string()) })
+            let is_suspect = is_attached && StoreErrorKind::of(&error).is_none();
+            Some(if is_suspect { Digest::Failed(error.to_string()) } else { Digest::Missing })
         };
 
         let mut view = match capture.view {

@@ -7,6 +7,7 @@ use crate::testing::MemoryStore;
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
+use std::sync::Arc;
 
 /// Accepts concurrent batches, and fails to take any view.
 #[derive(Default)]
@@ -18,6 +19,17 @@ pub(super) struct Concurrent {
     pub(super) on_sync: Option<Box<dyn Fn() -> io::Result<()> + Send + Sync>>,
     pub(super) commits_separately: bool,
     pub(super) known_damage: Option<fn(&KeyRange) -> bool>,
+    /// If this is set, the store takes views, and fails only to read them. Its queries fail too.
+    pub(super) failure: Option<Failure>,
+}
+
+#[derive(Clone)]
+pub(super) struct Failure(pub(super) Arc<dyn Fn() -> io::Error + Send + Sync>);
+
+impl SnapshotSource for Failure {
+    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+        Err(self.0())
+    }
 }
 
 impl Concurrent {
@@ -56,19 +68,20 @@ impl PartitionStore for Concurrent {
     }
 
     fn read(&self, _: Request<'_>) -> io::Result<Bytes> {
-        unreachable!()
+        Err(self.failure.as_ref().expect("only a failing store is queried").0())
     }
 
     fn snapshot(&self, _: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
-        Err(io::Error::other("too many open files"))
+        Ok(Box::new(self.failure.clone().ok_or_else(|| io::Error::other("too many open files"))?))
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
-        self.snapshot(range).map(|_| None)
+        let mut source = self.snapshot(range)?;
+        Ok(Some(Checksum::in_steps(move || source.next(1).map(|_| None))))
     }
 
-    fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
-        unreachable!()
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.store.restore(range)
     }
 
     fn measure(&self, _: &KeyRange) -> io::Result<Size> {

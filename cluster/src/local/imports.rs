@@ -53,6 +53,7 @@ impl ImportSink {
             transaction.timer.set_bulk();
             transaction.commit_with(|records| local.monitor.watch_snapshot(data.finish(&range, records)))?;
 
+            local.integrity.note_replaced(&range);
             local.monitor.note_installed_snapshot();
             Ok(true)
         })?;

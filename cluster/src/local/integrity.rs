@@ -20,7 +20,7 @@ use raftyard_node::entries::LogIndex;
 use raftyard_node::store::Store;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::{fmt, io};
 
 /// Maximum number of partitions whose symptoms wait for an investigation. A dropped symptom recurs if its cause lasts.
@@ -29,6 +29,14 @@ const SYMPTOMS_MAX: usize = 256;
 const FAILED_RANGES_MAX: usize = 1024;
 /// Maximum number of ranges whose damage the operator has accepted. A dropped range is quarantined again.
 const ACCEPTED_DAMAGE_MAX: usize = 1024;
+/// Maximum number of replaced ranges that the node remembers. Any older view counts as detached.
+const REPLACED_RANGES_MAX: usize = 1024;
+
+/// How often the node had removed or replaced the data of a range when a view was taken.
+///
+/// A snapshot, a checksum or a query can outlive the data that it reads. Such a view is *detached*.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DataEpoch(u64);
 
 /// A call on which the store has failed without naming the kind of its failure.
 #[derive(Clone, Debug)]
@@ -55,6 +63,10 @@ pub(crate) struct Integrity {
     failed_ranges: Mutex<BTreeSet<Bytes>>,
     /// The ranges that the operator has trusted despite their known damage, with the store's description of it.
     accepted_damage: Mutex<VecDeque<(KeyRange, String)>>,
+    /// The ranges whose data was last removed or replaced, the latest first.
+    replaced_ranges: Mutex<VecDeque<KeyRange>>,
+    /// The current [`DataEpoch`]. It changes only while `replaced_ranges` is locked.
+    epoch: AtomicU64,
     /// A message means that a quarantine has started or ended.
     changed: (flume::Sender<()>, flume::Receiver<()>),
 }
@@ -70,6 +82,8 @@ impl Integrity {
             stops: Mutex::default(),
             failed_ranges: Mutex::default(),
             accepted_damage: Mutex::default(),
+            replaced_ranges: Mutex::default(),
+            epoch: AtomicU64::new(0),
             changed: flume::bounded(1),
         }
     }
@@ -78,6 +92,32 @@ impl Integrity {
     #[inline]
     pub(super) fn may_have_quarantine(&self) -> bool {
         self.has_quarantine.load(Ordering::SeqCst) || self.has_listed.load(Ordering::SeqCst)
+    }
+
+    /// Call this before taking a view, or in the same scope.
+    #[inline]
+    pub(super) fn epoch(&self) -> DataEpoch {
+        DataEpoch(self.epoch.load(Ordering::SeqCst))
+    }
+
+    /// Detaches the views of a range whose data was removed or replaced, and drops its accepted damage. The caller must
+    /// still hold the range's scope, and must remove the range's mark only afterwards.
+    pub(super) fn note_replaced(&self, range: &KeyRange) {
+        let mut replaced = lock(&self.replaced_ranges);
+        replaced.push_front(range.clone());
+        replaced.truncate(REPLACED_RANGES_MAX);
+        self.epoch.fetch_add(1, Ordering::SeqCst);
+        drop(replaced);
+
+        // The operator's decision still holds for the other keys of a partition that has been split since.
+        let before = KeyRange::new(Bytes::new(), range.start.clone()).non_empty();
+        let after = range.end.clone().map(|start| KeyRange { start, end: None });
+
+        let mut accepted = lock(&self.accepted_damage);
+        for (keys, error) in std::mem::take(&mut *accepted) {
+            let rest = before.iter().chain(&after).filter_map(|side| keys.intersection(side));
+            accepted.extend(rest.map(|keys| (keys, error.clone())));
+        }
     }
 
     /// Waits until a quarantine has started or ended, so that the marks should be fsynced.
@@ -180,8 +220,9 @@ impl Local {
         self.update_mark(range, |mark| mark.combine(&added));
     }
 
-    /// Handles the error of a call that has read a partition's data. `symptom` describes that call.
-    pub(crate) fn note_store_error(&self, partition: &Descriptor, error: &io::Error, symptom: Option<Symptom>) {
+    /// Handles the error of a call that has read a partition's data while that data could not be replaced. `symptom`
+    /// describes that call.
+    pub(super) fn note_store_error(&self, partition: &Descriptor, error: &io::Error, symptom: Option<Symptom>) {
         if let Some(Symptom::Command(index, error)) = &symptom {
             lock(&self.integrity.stops).insert(partition.group, Stop::new(*index, error));
         }
@@ -191,6 +232,27 @@ impl Local {
             (None, Some(symptom)) => self.integrity.note_symptom(partition.group, symptom),
             _ => {}
         }
+    }
+
+    /// Handles the error of a view that was taken in `epoch`. Returns false if the view is detached. Its error then
+    /// proves nothing about the data that the node has now.
+    pub(super) fn note_view_error(
+        &self,
+        epoch: DataEpoch,
+        partition: &Descriptor,
+        error: &io::Error,
+        symptom: Option<Symptom>,
+    ) -> bool {
+        // The lock keeps a replacement from removing the range's mark between the check and the quarantine.
+        let replaced = lock(&self.integrity.replaced_ranges);
+        let later = (self.integrity.epoch().0 - epoch.0) as usize;
+        let is_attached =
+            later <= replaced.len() && !replaced.iter().take(later).any(|range| range.overlaps(&partition.range));
+
+        if is_attached {
+            self.note_store_error(partition, error, symptom);
+        }
+        is_attached
     }
 
     /// Whether the store's background work has found damage in any range. This does not block.
@@ -237,7 +299,7 @@ impl Local {
 
         let mut accepted = lock(&self.integrity.accepted_damage);
         accepted.push_back((range.clone(), error.to_string()));
-        if accepted.len() > ACCEPTED_DAMAGE_MAX {
+        while accepted.len() > ACCEPTED_DAMAGE_MAX {
             accepted.pop_front();
         }
     }

@@ -47,7 +47,7 @@ mod writes;
 pub(crate) use activity::Activities;
 pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use imports::ImportSink;
-pub(crate) use integrity::Symptom;
+pub(crate) use integrity::{DataEpoch, Symptom};
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use reads::ShortQuery;
 pub(crate) use records::{Key as RecordKey, Loaded, load as load_records};

@@ -144,7 +144,11 @@ impl Store for Local {
             };
 
             let checksum = self.monitor.time_bulk(|| self.store.checksum(&record.descriptor.range));
-            let note = move |error: &_| local.note_store_error(&record.descriptor, error, Some(Symptom::Checksum));
+            let epoch = self.integrity.epoch();
+            let note = move |error: &_| {
+                local.note_view_error(epoch, &record.descriptor, error, Some(Symptom::Checksum));
+            };
+
             let checksum = checksum.inspect_err(&note)?;
             Ok(checksum.map(|mut checksum| Checksum::in_steps(move || checksum.step().inspect_err(&note))))
         })

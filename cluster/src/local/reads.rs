@@ -160,13 +160,14 @@ fn run_query(
     local.sampler.note_request(group, key);
 
     let started = is_timed.then(|| local.monitor.now());
+    let epoch = local.integrity.epoch();
     let result = local.catch_panic(read);
     if let Some(started) = started {
         local.loads.note_query_time(local.monitor.now().saturating_sub(started));
     }
 
     if let Err(error) = &result {
-        local.note_store_error(&record.descriptor, error, None);
+        local.note_view_error(epoch, &record.descriptor, error, None);
     }
 
     if !local.partitions().still_serves(&record.descriptor) {

@@ -7,7 +7,7 @@
 
 use super::gate::Scope;
 use super::metered_sink::MeteredSink;
-use super::{Hosted, Local, LocalGroups, Symptom, Table, Transaction};
+use super::{DataEpoch, Hosted, Local, LocalGroups, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode_extended, encode_extended};
 use crate::erased::OrderedMap;
@@ -192,6 +192,7 @@ impl SnapshotSource for Source {
 struct Guarded {
     local: Arc<Local>,
     record: Arc<Record>,
+    epoch: DataEpoch,
     data: Box<dyn SnapshotSource + Send>,
 }
 
@@ -200,13 +201,16 @@ impl Guarded {
         let note = |error: &_| local.note_store_error(&record.descriptor, error, Some(Symptom::Snapshot));
         let data = local.store.snapshot(&record.descriptor.range).inspect_err(note)?;
 
-        Ok(Guarded { local: local.this.upgrade().expect("the caller holds a reference"), record, data })
+        let epoch = local.integrity.epoch();
+        Ok(Guarded { local: local.this.upgrade().expect("the caller holds a reference"), record, epoch, data })
     }
 }
 
 impl SnapshotSource for Guarded {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let note = |error: &_| self.local.note_store_error(&self.record.descriptor, error, Some(Symptom::Snapshot));
+        let note = |error: &_| {
+            self.local.note_view_error(self.epoch, &self.record.descriptor, error, Some(Symptom::Snapshot));
+        };
         let (chunk, time) = self.local.monitor.measure_chunk(|| self.data.next(bytes_max));
         let chunk = chunk.inspect_err(note)?;
         self.local.pacer().note_chunk(chunk.as_ref().map_or(0, Bytes::len), time, 0);
@@ -374,6 +378,7 @@ fn install(
     local.monitor.note_installed_snapshot();
     local.trails.forget(group);
 
+    local.integrity.note_replaced(&replaced);
     local.update_mark(&range, |_| mark);
     if let Some(end) = range.end.filter(|end| replaced.contains(end)) {
         local.update_mark(&KeyRange { start: end, end: replaced.end }, |_| Mark::default());

@@ -308,7 +308,10 @@ impl<'a> Transaction<'a> {
         for effect in self.effects.drain(..) {
             match effect {
                 Effect::Notify(event) => local.writer.notify(local, &event),
-                Effect::RemoveMarks(range) => local.update_mark(&range, |_| Mark::default()),
+                Effect::RemoveMarks(range) => {
+                    local.integrity.note_replaced(&range);
+                    local.update_mark(&range, |_| Mark::default());
+                }
                 Effect::ConfirmCatalog(position) => local.catalog.confirm_write(position),
                 Effect::CheckCommands(range) => local.command_rules.note_stored(range),
                 Effect::AllowDeltas => local.writer.deltas().allow(),

@@ -6,7 +6,7 @@ use super::monitor::Monitor;
 use super::pacing::Pacer;
 use super::samples::Sampler;
 use super::table::Partitions;
-use super::{Activities, Digest, Hosted, Local, Symptom, Table, Trails, Transaction};
+use super::{Activities, DataEpoch, Digest, Hosted, Local, Symptom, Table, Trails, Transaction};
 use crate::catalog::{CATALOG, Catalog, Manifest};
 use crate::context::NodeContext;
 use crate::erased::OrderedMap;
@@ -152,8 +152,13 @@ impl ReplicaIntegrity {
         self.local.end_quarantine(range);
     }
 
-    pub(crate) fn note_store_error(&self, partition: &Descriptor, error: &io::Error, symptom: Option<Symptom>) {
-        self.local.note_store_error(partition, error, symptom);
+    pub(crate) fn epoch(&self) -> DataEpoch {
+        self.local.integrity.epoch()
+    }
+
+    /// Handles the error of a call that has started to read a partition's data in `epoch`.
+    pub(crate) fn note_view_error(&self, epoch: DataEpoch, partition: &Descriptor, error: &io::Error) {
+        self.local.note_view_error(epoch, partition, error, None);
     }
 
     pub(crate) fn has_known_damage(&self) -> io::Result<bool> {

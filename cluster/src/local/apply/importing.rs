@@ -38,6 +38,7 @@ impl Applying<'_, '_> {
             if !matches!(step, ImportStep::Commit(_)) {
                 self.transaction.timer.set_bulk();
                 self.transaction.batch()?.clear(&new.descriptor.range)?;
+                self.transaction.local.integrity.note_replaced(&new.descriptor.range);
             }
             self.transaction.notify(PartitionEvent::Replaced { partition: new.descriptor.clone(), position });
         }

@@ -2,20 +2,27 @@ use super::*;
 use crate::NodeCondition;
 use crate::codec::encode;
 use crate::environment::Host;
-use crate::partition::{Attempt, Members};
+use crate::local::fixtures::{Concurrent, Failure};
+use crate::partition::{Attempt, Content, Members, Query};
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
+use crate::store::error::StoreErrorKind;
 use crate::testing::MemoryStore;
 use raftyard_node::NodeId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 
 /// A node of a `Cluster` that has these partitions.
 fn node_with(node: u64, records: &[&Record]) -> Arc<Local> {
-    let (local, _) = Local::load(NodeId(node), true, Box::new(MemoryStore::default())).unwrap();
+    node_with_store(node, MemoryStore::default(), records)
+}
+
+fn node_with_store(node: u64, store: impl PartitionStore, records: &[&Record]) -> Arc<Local> {
+    let (local, _) = Local::load(NodeId(node), true, Box::new(store)).unwrap();
     let create = |transaction: &mut Transaction<'_>| {
         records.iter().for_each(|record| transaction.create(Record::clone(record)));
         Ok(())
@@ -188,7 +195,8 @@ fn a_source_that_hangs_when_it_is_accepted_or_dropped_is_noticed() {
     local.monitor.start(Arc::new(Host::new(&in_use, None)), SHORT_INTERVAL, SHORT_INTERVAL);
 
     let data = Box::new(Hanging(Arc::clone(&local)));
-    let mut source = Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), data };
+    let mut source =
+        Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), epoch: local.integrity.epoch(), data };
     source.on_accepted(&[]);
     drop(source);
 
@@ -214,4 +222,71 @@ fn a_snapshot_passes_on_that_commands_are_checked_and_the_previous_release_rejec
     let receiver = load();
     install_with_header(&receiver, &record, &header());
     assert!(receiver.checks_commands_of(b"a") && load().checks_commands_of(b"a"));
+}
+
+/// Returns the readers of the left one of two partitions whose errors quarantine it, if `change` runs while they read.
+fn quarantining_readers(change: fn(&Local, &[Record; 2])) -> Vec<&'static str> {
+    const LEFT: GroupId = GroupId(2);
+
+    fn capture(local: &Local, content: Content) -> u64 {
+        local.captures.open(local, 1, &local.hosted(LEFT).unwrap().record, &KeyRange::default(), content);
+        1
+    }
+    let readers: [(_, fn(&Local)); _] = [
+        ("backup", |local| drop(local.captures.read(local, capture(local, Content::Snapshot), 0, 1))),
+        ("comparison", |local| drop(local.captures.hash(local, capture(local, Content::Checksum), false))),
+        ("checksum", |local| drop(local.checksum(LEFT).unwrap().unwrap().step())),
+        ("query", |local| drop(local.read(LEFT, &encode(&Query::Read { key: "a".into(), data: Bytes::new() })))),
+        ("transfer", |local| drop(Guarded::take(local, local.hosted(LEFT).unwrap().record).unwrap().next(1))),
+    ];
+
+    let quarantines = |read: fn(&Local)| {
+        let node = Arc::new(OnceLock::<Weak<Local>>::new());
+        let own_node = Arc::clone(&node);
+        let fail = move || {
+            change(&own_node.wait().upgrade().unwrap(), &split(&only_partition(), "m", 3));
+            StoreErrorKind::Corrupt.error("block 7 is bad")
+        };
+
+        let [left, right] = split(&only_partition(), "m", 3);
+        let store = Concurrent { failure: Some(Failure(Arc::new(fail))), ..Concurrent::default() };
+        let local = node_with_store(1, store, &[&left, &right]);
+        node.set(Arc::downgrade(&local)).unwrap();
+
+        read(&local);
+        local.is_quarantined(&left)
+    };
+    readers.into_iter().filter(|(_, read)| quarantines(*read)).map(|(name, _)| name).collect()
+}
+
+#[test]
+fn an_error_in_a_view_quarantines_only_the_data_of_that_view() {
+    let after_replacement = quarantining_readers(|local, [left, _]| install_empty(local, left));
+    let after_removal = quarantining_readers(|local, [left, _]| local.destroy(left.group()).unwrap());
+    assert_eq!((after_replacement, after_removal), (vec![], vec![]));
+
+    let after_other_removal = quarantining_readers(|local, [_, right]| local.destroy(right.group()).unwrap());
+    assert_eq!(after_other_removal, ["backup", "comparison", "checksum", "query", "transfer"]);
+}
+
+#[test]
+fn accepted_damage_ends_with_the_data_that_had_it() {
+    let [left, rest] = split(&only_partition(), "h", 3);
+    let [middle, right] = split(&rest, "p", 4);
+    let store = Concurrent { known_damage: Some(|_| true), ..Concurrent::default() };
+    let local = node_with_store(1, store, &[&left, &middle, &right]);
+
+    local.end_quarantine(&KeyRange::default());
+    install_empty(&local, &middle);
+    local.quarantine_known_damage().unwrap();
+    assert_eq!([&left, &middle, &right].map(|record| local.is_quarantined(record)), [false, true, false]);
+
+    local.destroy(right.group()).unwrap();
+    let create = |transaction: &mut Transaction<'_>| {
+        transaction.create(right.clone());
+        Ok(())
+    };
+    local.write(create).unwrap();
+    local.quarantine_known_damage().unwrap();
+    assert_eq!([&left, &right].map(|record| local.is_quarantined(record)), [false, true]);
 }
