@@ -81,22 +81,22 @@ impl<'a> Moment<'a> {
         self.renew(calls, cluster.context.call_timeout()).await?;
 
         // No writer waits for this first pass, which finds the unavailable partitions and completes the idle ones.
-        self.capture_gaps(vec![KeyRange::default()], CAPTURES_MAX).await.map_err(|error| explain(&error))?;
+        self.capture_gaps(vec![KeyRange::default()], CAPTURES_MAX).await?;
+        self.check_claim()?;
 
         let pause = Pause::begin(cluster, &nodes);
-        let settle = async { self.settle().await.map_err(|error| explain(&error)) };
         let expire = async {
             cluster.context.sleep(cluster.groups.pause_max()).await;
             Err(Consistency::PauseExpired)
         };
-        settle.or(expire).await?;
+        self.settle().or(expire).await?;
         drop(pause);
 
         let outdated = std::mem::take(&mut lock(&self.state).outdated);
         self.close(&outdated);
 
-        let state = lock(&self.state);
-        state.failure.map_or_else(|| Ok(state.cuts.values().map(|(range, _)| range.clone()).collect()), Err)
+        self.check_claim()?;
+        Ok(lock(&self.state).cuts.values().map(|(range, _)| range.clone()).collect())
     }
 
     /// Renews the leases of the waiting snapshots while `work` runs. They keep the stores from freeing old data, so
@@ -144,16 +144,23 @@ impl<'a> Moment<'a> {
         lock(&self.state).failure.unwrap_or(Consistency::OneMoment)
     }
 
+    /// Fails if the job has given up meanwhile. Further captures and a pause would then only delay the writers.
+    fn check_claim(&self) -> Result<(), Consistency> {
+        lock(&self.state).failure.map_or(Ok(()), Err)
+    }
+
     fn listed_nodes(&self) -> Vec<NodeId> {
         self.cluster.catalog.view().head.iter().flat_map(|head| head.nodes.keys().copied()).collect()
     }
 
     /// Captures the changed partitions again, until one round of reads finds no change.
-    async fn settle(&self) -> Result<(), RequestError> {
+    async fn settle(&self) -> Result<(), Consistency> {
         loop {
+            self.check_claim()?;
+
             let cuts: Vec<_> = lock(&self.state).cuts.values().cloned().collect();
             let check = |(range, cut): &(KeyRange, Cut)| self.discard_if_changed(range.clone(), cut.clone());
-            try_all(cuts.iter().map(check), PAUSED_REQUESTS_MAX).await?;
+            try_all(cuts.iter().map(check), PAUSED_REQUESTS_MAX).await.map_err(|error| explain(&error))?;
 
             let gaps = super::file::gaps_between(lock(&self.state).cuts.values().map(|(range, _)| range));
             if gaps.is_empty() {
@@ -183,19 +190,22 @@ impl<'a> Moment<'a> {
         Ok(())
     }
 
-    async fn capture_gaps(&self, mut gaps: Vec<KeyRange>, concurrency: usize) -> Result<(), RequestError> {
+    async fn capture_gaps(&self, mut gaps: Vec<KeyRange>, concurrency: usize) -> Result<(), Consistency> {
         gaps.reverse();
         let ranges = std::iter::from_fn(move || take_range(&self.cluster.groups, &mut gaps));
         try_all(ranges.map(|range| self.capture_range(range)), concurrency).await
     }
 
     /// Each cut starts where the previous one has ended, so splits and merges leave no gap.
-    async fn capture_range(&self, range: KeyRange) -> Result<(), RequestError> {
+    async fn capture_range(&self, range: KeyRange) -> Result<(), Consistency> {
         let groups = &self.cluster.groups;
         let mut rest = Some(range);
 
         while let Some(range) = rest {
-            let cut = Cut::take(None, groups, &range, Content::Snapshot, patience(groups.context())).await?;
+            self.check_claim()?;
+
+            let taken = Cut::take(None, groups, &range, Content::Snapshot, patience(groups.context())).await;
+            let cut = taken.map_err(|error| explain(&error))?;
             let covered = range.intersection(&cut.record.descriptor.range).expect("the partition has the first key");
 
             rest = covered.end.clone().and_then(|end| range.after_boundary(end, Direction::Forward));
@@ -287,9 +297,9 @@ fn explain(error: &RequestError) -> Consistency {
 }
 
 /// Runs at most `concurrency` requests at a time, and stops at the first error.
-fn try_all<'a>(
-    requests: impl Iterator<Item: Future<Output = Result<(), RequestError>> + Send + 'a> + Send + 'a,
+fn try_all<'a, E: Send + 'a>(
+    requests: impl Iterator<Item: Future<Output = Result<(), E>> + Send + 'a> + Send + 'a,
     concurrency: usize,
-) -> BoxFuture<'a, Result<(), RequestError>> {
+) -> BoxFuture<'a, Result<(), E>> {
     Box::pin(stream::iter(requests.map(Ok)).try_for_each_concurrent(concurrency, std::convert::identity))
 }

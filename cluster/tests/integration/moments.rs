@@ -203,7 +203,7 @@ impl Fixture {
     /// Resolves during a pause that only expires. A backup must start together with this future.
     async fn prolong_pause(&self) {
         self.wait_for(|shared| shared.last_partition_snapshots > 0).await;
-        drop(self.nodes[2].propose("z", "changed").start());
+        drop(self.nodes.last().unwrap().propose("z", "changed").start());
 
         self.wait_for(|shared| shared.last_partition_snapshots > 1).await;
         self.simulation.stall(LAST_NODE, 2 * SECOND);
@@ -353,6 +353,25 @@ fn a_pause_expires_without_its_job_and_leaves_no_outcome_unknown() {
     nodes[1].propose("held", "value").wait_on(simulation).unwrap();
     assert!((SECOND / 2..SECOND).contains(&(simulation.now() - paused_at)));
     assert_eq!(["forgotten", "hurried"].map(|key| nodes[1].read(key, "").wait_on(simulation).unwrap()), ["value", ""]);
+}
+
+#[test]
+fn a_backup_that_has_lost_its_moment_pauses_no_writer() {
+    // The first pass over so many partitions has several steps.
+    let fixture = Fixture::new(&('0'..='z').collect::<String>());
+    let Fixture { simulation, nodes, .. } = &fixture;
+
+    let mut backup = Box::pin(fixture.back_up());
+    fixture.wait_for(|shared| shared.open > 0).or(async { _ = (&mut backup).await }).wait_on(simulation);
+    fixture.store.shared().is_full = true;
+    simulation.run_for(SECOND);
+
+    for _ in 0..6 {
+        assert!(futures_util::FutureExt::now_or_never(&mut backup).is_none());
+        simulation.run_for(SECOND / 20);
+        nodes[0].with_timeout(SECOND / 10).propose("hurried", "value").wait_on(simulation).unwrap();
+    }
+    assert_eq!(backup.wait_on(simulation), Consistency::SpaceShort);
 }
 
 #[test]
