@@ -1,7 +1,7 @@
 //! Holds this node's commands back while a backup captures its partitions.
 //!
 //! A held command has not been sent, so a pause never makes an outcome unknown. The end of the pause sends the held
-//! commands, because a caller that has [started](crate::Operation::start) a command need not poll it.
+//! commands in their order, because a caller that has [started](crate::Operation::start) a command may not poll it.
 //!
 //! A pause only helps a backup to succeed. No backup relies on a pause for its correctness.
 
@@ -40,9 +40,13 @@ pub(super) struct WritePause {
 }
 
 struct Pause {
+    /// The backup that has started the pause.
+    id: u64,
     until: Instant,
-    /// The backups that need the pause. Dropping the last sender ends the pause.
-    backups: Vec<(u64, flume::Sender<()>)>,
+    /// The backups that still need the pause. This is never empty.
+    backups: Vec<u64>,
+    /// Dropping this sender wakes the task that waits for the pause to expire.
+    _ended: flume::Sender<()>,
     held: Vec<Held>,
     held_bytes: usize,
 }
@@ -55,35 +59,31 @@ struct Held {
     caller: flume::Sender<Sent>,
 }
 
-/// Ends the pause when it is dropped, which also happens when the node stops.
-struct Release<'a>(&'a Router);
+/// Ends its pause when it is dropped, which also happens when the node stops.
+struct Release<'a> {
+    router: &'a Router,
+    id: u64,
+}
 
 impl WritePause {
     #[inline]
     pub(super) fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
+        self.is_on.load(Ordering::Acquire)
     }
 
-    /// Returns a channel that closes when no backup needs the pause. Returns `None` if the backup has joined a pause,
+    /// Returns a channel that closes when the pause ends. Returns `None` if the backup has joined a pause,
     /// which does not extend that pause.
     fn begin(&self, backup: u64, until: Instant) -> Option<flume::Receiver<()>> {
         let mut current = lock(&self.current);
         if let Some(pause) = &mut *current {
-            let sender = pause.backups.first()?.1.clone();
-            pause.backups.push((backup, sender));
+            pause.backups.push(backup);
             return None;
         }
 
-        let (sender, resumed) = flume::bounded(0);
-        *current = Some(Pause { until, backups: vec![(backup, sender)], held: Vec::new(), held_bytes: 0 });
+        let (_ended, ended) = flume::bounded(0);
+        *current = Some(Pause { id: backup, until, backups: vec![backup], _ended, held: Vec::new(), held_bytes: 0 });
         self.is_on.store(true, Ordering::Relaxed);
-        Some(resumed)
-    }
-
-    fn end(&self) -> Vec<Held> {
-        let mut current = lock(&self.current);
-        self.is_on.store(false, Ordering::Relaxed);
-        current.take().map(|pause| pause.held).unwrap_or_default()
+        Some(ended)
     }
 }
 
@@ -117,7 +117,7 @@ impl Router {
             Some(_) => {}
             None => {
                 drop(current);
-                self.send_held(held);
+                self.send_held(held).into_iter().for_each(hand_over);
             }
         }
 
@@ -127,11 +127,32 @@ impl Router {
         })
     }
 
-    fn send_held(&self, Held { group, node, command, deadline, caller }: Held) {
-        if !deadline.ends_on_drop() || !caller.is_disconnected() {
-            let _ = caller.try_send(Box::pin(self.send_proposal(group, node, command, deadline)));
-        }
+    /// Ends the current pause if `is_over` returns true for it.
+    fn end_pause_if(&self, is_over: impl FnOnce(&mut Pause) -> bool) {
+        let mut current = lock(&self.pause.current);
+        let Some(mut pause) = current.take_if(is_over) else { return };
+
+        // A new command waits for the lock while the flag is set, so it cannot overtake a held command.
+        let sent: Vec<_> = pause.held.drain(..).filter_map(|held| self.send_held(held)).collect();
+        self.pause.is_on.store(false, Ordering::Release);
+
+        // A waker may run its task at once.
+        drop(current);
+        sent.into_iter().for_each(hand_over);
     }
+
+    /// Sends a command unless its caller has cancelled it. This does not wake the caller.
+    fn send_held(&self, Held { group, node, command, deadline, caller }: Held) -> Option<(flume::Sender<Sent>, Sent)> {
+        if deadline.ends_on_drop() && caller.is_disconnected() {
+            return None;
+        }
+        Some((caller, Box::pin(self.send_proposal(group, node, command, deadline))))
+    }
+}
+
+fn hand_over((caller, sent): (flume::Sender<Sent>, Sent)) {
+    // The caller may have dropped a command that it has started.
+    let _ = caller.try_send(sent);
 }
 
 fn rejection() -> Miss {
@@ -148,28 +169,24 @@ impl GroupClient {
     /// Holds this node's commands back until the backup resumes them, or for [`pause_max`](GroupClient::pause_max).
     pub(crate) async fn pause_writes(&self, backup: u64) {
         let router = &*self.router;
-        let Some(resumed) = router.pause.begin(backup, router.instant().after(self.pause_max())) else { return };
+        let Some(ended) = router.pause.begin(backup, router.instant().after(self.pause_max())) else { return };
 
-        let _release = Release(router);
-        let resumed = async { resumed.recv_async().await.unwrap_or_default() };
-        resumed.or(self.context().sleep(self.pause_max())).await;
+        let _release = Release { router, id: backup };
+        let ended = async { ended.recv_async().await.unwrap_or_default() };
+        ended.or(self.context().sleep(self.pause_max())).await;
     }
 
+    /// Ends the pause unless another backup still needs it.
     pub(crate) fn resume_writes(&self, backup: u64) {
-        let mut current = lock(&self.router.pause.current);
-        let backups = current.iter_mut().flat_map(|pause| pause.backups.extract_if(.., |(own, _)| *own == backup));
-        let senders: Vec<_> = backups.collect();
-
-        // A waker may run its task at once.
-        drop(current);
-        drop(senders);
+        self.router.end_pause_if(|pause| {
+            pause.backups.retain(|other| *other != backup);
+            pause.backups.is_empty()
+        });
     }
 }
 
 impl Drop for Release<'_> {
     fn drop(&mut self) {
-        for held in self.0.pause.end() {
-            self.0.send_held(held);
-        }
+        self.router.end_pause_if(|pause| pause.id == self.id);
     }
 }

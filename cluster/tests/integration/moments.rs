@@ -16,6 +16,7 @@ use raftyard_node::{Bytes, NodeId};
 use std::cell::Cell;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 const VALUES: usize = 12;
@@ -353,6 +354,35 @@ fn a_pause_expires_without_its_job_and_leaves_no_outcome_unknown() {
     nodes[1].propose("held", "value").wait_on(simulation).unwrap();
     assert!((SECOND / 2..SECOND).contains(&(simulation.now() - paused_at)));
     assert_eq!(["forgotten", "hurried"].map(|key| nodes[1].read(key, "").wait_on(simulation).unwrap()), ["value", ""]);
+}
+
+#[test]
+fn a_command_that_starts_as_the_pause_ends_follows_the_held_commands() {
+    /// Starts a command on the waking thread.
+    struct Proposer(Arc<Cluster>);
+
+    impl Wake for Proposer {
+        fn wake(self: Arc<Self>) {
+            drop(self.0.propose("key", "3").start());
+        }
+    }
+
+    let mut fixture = Fixture::without_redundancy();
+    let node = Arc::new(fixture.nodes.remove(1));
+    let Fixture { simulation, .. } = &fixture;
+    node.propose("key", "0").wait_on(simulation).unwrap();
+
+    let mut backup = Box::pin(fixture.back_up());
+    fixture.prolong_pause().or(async { _ = (&mut backup).await }).wait_on(simulation);
+
+    let waker = Waker::from(Arc::new(Proposer(Arc::clone(&node))));
+    let mut first = node.propose("key", "1");
+    assert!(first.poll(&mut Context::from_waker(&waker)).is_pending());
+    drop(node.propose("key", "2").start());
+
+    simulation.run_for(SECOND);
+    let value = node.read("key", "").wait_on(simulation).unwrap();
+    assert!(value.starts_with(b"0123"), "{value:?}");
 }
 
 #[test]
