@@ -1,8 +1,8 @@
 //! Captures all partitions at one moment, and keeps their snapshots open until they are copied.
 //!
 //! A *cut* is the log index of a partition's capture. The cuts are from one moment if, after the last capture has
-//! returned, a linearizable read finds every partition still at its cut. Only these reads prove the moment. The pause
-//! of the writers merely lets them succeed. `docs/internals/backups.md` has the argument.
+//! returned, a linearizable read finds every partition unchanged since its cut. Only these reads prove the moment. The
+//! pause of the writers merely lets them succeed. `docs/internals/backups.md` has the argument.
 
 use super::checking::patience;
 use super::writing::take_range;
@@ -180,7 +180,7 @@ impl<'a> Moment<'a> {
         let Reply::Position(record, index) = reply else { return Err(unexpected(&reply)) };
 
         // Two cuts in one partition would outdate each other in every round, so a cut must cover its whole partition.
-        if index != cut.index || record.descriptor != cut.record.descriptor || record.descriptor.range != range {
+        if index > cut.index || record.descriptor != cut.record.descriptor || record.descriptor.range != range {
             groups.routes().learn_record(&record);
 
             let mut state = lock(&self.state);

@@ -2,6 +2,7 @@
 
 use super::loads::Loads;
 use raftyard_node::GroupId;
+use raftyard_node::entries::LogIndex;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,6 +42,15 @@ pub(crate) struct Activity {
     written: u64,
     /// Whether the current window has had a command.
     is_written: bool,
+    /// The first and the last index of the latest captures that directly follow each other in the log.
+    captures: Option<(LogIndex, LogIndex)>,
+}
+
+impl Activity {
+    /// Returns an index after which the log has only captures, up to the index `applied`.
+    pub(super) fn unchanged_since(&self, applied: LogIndex) -> LogIndex {
+        self.captures.filter(|(first, last)| (first..=last).contains(&&applied)).map_or(applied, |(first, _)| first)
+    }
 }
 
 #[derive(Default)]
@@ -233,10 +243,19 @@ impl Activities {
         }
     }
 
+    /// Notes that the entry at `index` is a capture.
+    pub(super) fn note_capture(&mut self, group: GroupId, index: LogIndex) {
+        let Some(Activity { captures, .. }) = self.groups.get_mut(&group) else { return };
+
+        let continued = captures.filter(|(_, last)| last.0 + 1 == index.0);
+        *captures = Some((continued.map_or(index, |(first, _)| first), index));
+    }
+
     pub(super) fn note_opened(&mut self, group: GroupId, has_data: bool) {
         let activity = self.groups.entry(group).or_default();
         (activity.has_data, activity.has_leader, activity.lacks_source) = (has_data, false, false);
         (activity.leads, activity.was_elected, activity.is_open) = (false, false, true);
+        activity.captures = None;
         self.wake(group);
     }
 

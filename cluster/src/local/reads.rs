@@ -80,7 +80,10 @@ pub(super) fn read(local: &Local, group: GroupId, encoded: &Bytes) -> io::Result
     let routing_key;
     let key = match &query {
         Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key } => key,
-        Query::Position { key } if record.serves(key) => return Ok(Reply::Position(record, position.index)),
+        Query::Position { key } if record.serves(key) => {
+            let index = local.activities().get(group).unchanged_since(position.index);
+            return Ok(Reply::Position(record, index));
+        }
         Query::Position { .. } => return Ok(Reply::Elsewhere(record)),
         Query::ExportRange(range) => &range.start,
         Query::Page(page) => {

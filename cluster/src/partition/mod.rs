@@ -239,7 +239,7 @@ pub(crate) enum Query {
     ExportRange(KeyRange),
     /// Asks whether the replica has failed on the command at this index. This needs format 4.
     HasFailed(LogIndex),
-    /// Asks for the applied index of the partition that serves `key`.
+    /// Asks since which index the partition that serves `key` is unchanged.
     Position {
         key: Bytes,
     },
@@ -280,7 +280,7 @@ pub(crate) enum Reply {
     /// A different command with the request's id has been applied. This attempt has had no effect.
     IdReused,
     HasFailed(bool),
-    /// The record, and the index of the last entry that the replica has applied.
+    /// The record, and an index after which the replica has applied only captures.
     Position(Arc<Record>, LogIndex),
     /// The store has failed on a query, with this text. Only [`Reply::encode`] can encode this variant, which must
     /// remain the last one.

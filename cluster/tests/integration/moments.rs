@@ -386,6 +386,21 @@ fn a_command_that_starts_as_the_pause_ends_follows_the_held_commands() {
 }
 
 #[test]
+fn concurrent_backups_are_all_from_one_moment() {
+    let fixture = Fixture::new("gp");
+
+    for delay in (0..20).step_by(3).map(Duration::from_millis) {
+        let back_up = async |number: usize| {
+            fixture.simulation.sleep(delay * number as u32).await;
+            fixture.nodes[number].backup_to(io::sink()).await.unwrap().consistency
+        };
+
+        let results = fixture.during_renames(&fixture.nodes, "z", join_all((0..3).map(back_up)));
+        assert_eq!(results, [Consistency::OneMoment; 3], "after {delay:?}");
+    }
+}
+
+#[test]
 fn a_backup_that_has_lost_its_moment_pauses_no_writer() {
     // The first pass over so many partitions has several steps.
     let fixture = Fixture::new(&('0'..='z').collect::<String>());

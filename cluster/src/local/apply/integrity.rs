@@ -15,6 +15,7 @@ impl Applying<'_, '_> {
     pub(super) fn capture(&self, range: &KeyRange, content: Content, nonce: u64, index: LogIndex) -> Reply {
         let local = self.transaction.local;
         let record = &self.hosted.record;
+        local.activities().note_capture(record.group(), index);
 
         // A partition moves during an import too, and a move needs a comparison.
         if !record.owns(&range.start) || content == Content::Snapshot && !record.is_serving() {
