@@ -175,6 +175,7 @@ pub enum Bug {
     UnitDivided = 263,
     ImportNotInstalled = 280,
     CancelledImportKept = 281,
+    ChangedCutKept = 282,
     BusyNodeLags = 290,
     InstallationHangs = 291,
 }

@@ -255,6 +255,7 @@ impl Coverage {
                 CLASSES,
                 STORE_CLASSES,
                 crate::PARTITION_CLASSES,
+                crate::CONSISTENCY_CLASSES,
                 crate::CORRUPTION_CLASSES,
                 crate::LOAD_CLASSES,
                 crate::RECOVERY_CLASSES

@@ -23,6 +23,6 @@ mod world;
 
 pub use coverage::{CLASSES, Coverage, STORE_CLASSES};
 pub use drills::drill_name;
-pub use partitions::{CORRUPTION_CLASSES, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES};
+pub use partitions::{CONSISTENCY_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES};
 pub use schedule::{Report, Violation, run, run_corruption, run_drill, run_load, run_partitions, run_recovery};
 pub use shortcuts::compare_shortcuts;

@@ -6,8 +6,9 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, CORRUPTION_CLASSES, Coverage, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES, Report, STORE_CLASSES,
-    Violation, compare_shortcuts, drill_name, run, run_corruption, run_drill, run_load, run_partitions, run_recovery,
+    CLASSES, CONSISTENCY_CLASSES, CORRUPTION_CLASSES, Coverage, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES,
+    Report, STORE_CLASSES, Violation, compare_shortcuts, drill_name, run, run_corruption, run_drill, run_load,
+    run_partitions, run_recovery,
 };
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -332,13 +333,18 @@ fn simulate(
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
-    for classes in [CLASSES, PARTITION_CLASSES, STORE_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES, RECOVERY_CLASSES]
-        .concat()
-        .into_iter()
-        .filter(was_hit)
-        .collect::<Vec<_>>()
-        .chunks(3)
-    {
+    let lists = [
+        CLASSES,
+        PARTITION_CLASSES,
+        CONSISTENCY_CLASSES,
+        STORE_CLASSES,
+        CORRUPTION_CLASSES,
+        LOAD_CLASSES,
+        RECOVERY_CLASSES,
+    ];
+    let hit: Vec<&str> = lists.concat().into_iter().filter(was_hit).collect();
+
+    for classes in hit.chunks(3) {
         let cells: Vec<String> =
             classes.iter().map(|class| format!("{:<28}{:>11}", class, coverage.count(class))).collect();
         println!("{}", cells.join("   ").trim_end());

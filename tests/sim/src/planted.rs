@@ -380,6 +380,8 @@ registry! {
     ImportNotInstalled: simulator,
     /// The cancellation of a restore keeps the data that was installed.
     CancelledImportKept: simulator,
+    /// A backup claims one moment although a partition was written to after its capture.
+    ChangedCutKept: simulator,
     /// A node whose replicas fall behind counts as failed, although it advances.
     BusyNodeLags: simulator,
     /// An installation counts as hung after the time limit of a small batch.

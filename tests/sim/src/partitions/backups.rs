@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Backup, BackupError, Cluster, ClusterStatus, OperationError, Rejection};
+use raftyard_cluster::{Backup, BackupError, Cluster, ClusterStatus, Consistency, OperationError, Rejection};
 use raftyard_testkit::Rng;
 use std::io::{self, Cursor, Write};
 use std::rc::Rc;
@@ -20,7 +20,22 @@ use std::time::Duration;
 const DELAY_MAX: Duration = Duration::from_secs(15);
 const STEP: Duration = Duration::from_millis(2);
 const BACK_TO_BACK_WRITES_MAX: u64 = 16;
+/// The backup of a settled cluster has this many concurrent writers, and this delay on some of its links.
+const SETTLED_WRITERS: usize = 2;
+const CAPTURE_DELAY: Duration = Duration::from_millis(25);
+/// A mailbox of this size rejects some of the calls that a backup sends at once.
+const SMALL_MAILBOX_MAX: usize = 8;
 const RESTORED_GENERATION_MIN: u64 = 1 << 63;
+
+/// The reasons why a backup is not from one moment. A campaign need not hit each of them.
+pub const CONSISTENCY_CLASSES: &[&str] = &[
+    "no moment: upgrade",
+    "no moment: unavailable",
+    "no moment: space short",
+    "no moment: pause expired",
+    "no moment: captured again",
+    "no moment: resumed",
+];
 
 /// A backup that any node may continue.
 #[derive(Debug)]
@@ -92,6 +107,26 @@ impl World {
         }
     }
 
+    /// The backups of a storm rarely capture one moment, but the backup of a settled cluster must do so.
+    pub(super) fn check_settled_backup(&mut self, status: &ClusterStatus) -> Result<(), String> {
+        let mut nodes: Vec<usize> = status.nodes.iter().map(|node| node.spec.id.0 as usize - 1).collect();
+        let [own, writer] = [(); 2].map(|()| nodes.swap_remove(self.rng.index(nodes.len())));
+
+        // The first captures reach the other nodes several writes later, so they are not from one moment.
+        self.net.is_steady = true;
+        self.net.slow.extend(nodes.into_iter().map(|other| ((own, other), CAPTURE_DELAY)));
+        for _ in 0..SETTLED_WRITERS {
+            self.spawn_task::<()>(writer, async |mut task: Task| task.write_back_to_back().await);
+        }
+
+        let result = self.run_task(own, Task::back_up_once)?;
+        match result.transpose().map_err(|error| format!("the backup of a settled cluster has failed: {error}"))? {
+            Some(Consistency::OneMoment) | None => Ok(()),
+            Some(_) if self.shape.mailbox_max <= SMALL_MAILBOX_MAX => Ok(()),
+            Some(other) => Err(format!("the backup of a settled cluster is {other}")),
+        }
+    }
+
     fn awaits_restore(&self) -> bool {
         self.partitions.shared.borrow().backup.is_some()
     }
@@ -120,10 +155,7 @@ impl Task {
                 let durable = written.slice(..self.rng.index(written.len() + 1));
                 ("backup resumed", reads, self.cluster.resume_backup_to(durable, Box::new(upload.clone())))
             }
-            None => {
-                let reads = (1..=KEYS).map(|key| self.shared.borrow_mut().history.start(key, false)).collect();
-                ("cluster backed up", reads, self.cluster.backup_to(upload.clone()))
-            }
+            None => ("cluster backed up", self.start_reads(), self.cluster.backup_to(upload.clone())),
         };
         self.shared.borrow_mut().partial_backup = Some(PartialBackup { upload: upload.clone(), reads: reads.clone() });
 
@@ -154,6 +186,20 @@ impl Task {
         Ok(())
     }
 
+    async fn back_up_once(self) -> Result<Consistency, BackupError> {
+        let upload = Upload::default();
+        let reads = self.start_reads();
+        let backup = self.cluster.backup_to(upload.clone()).await?;
+
+        self.record("settled cluster backed up", format!("{backup:?}"));
+        self.check_backup(&backup, &upload, reads);
+        Ok(backup.consistency)
+    }
+
+    fn start_reads(&self) -> Vec<Started> {
+        (1..=KEYS).map(|key| self.shared.borrow_mut().history.start(key, false)).collect()
+    }
+
     async fn write_back_to_back<T>(&mut self) -> T {
         for _ in 0..self.rng.below(BACK_TO_BACK_WRITES_MAX) {
             let key = self.any_key();
@@ -177,11 +223,23 @@ impl Task {
     }
 
     fn check_moment(&self, backup: &Backup, restored: &MemoryStore) -> Result<(), String> {
+        let class = match backup.consistency {
+            Consistency::OneMoment => "backup from one moment",
+            Consistency::UpgradeIncomplete => "no moment: upgrade",
+            Consistency::PartitionUnavailable => "no moment: unavailable",
+            Consistency::SpaceShort => "no moment: space short",
+            Consistency::PauseExpired => "no moment: pause expired",
+            Consistency::CapturedAgain => "no moment: captured again",
+            Consistency::Resumed => "no moment: resumed",
+            // The simulated stores have cheap snapshots, and the job records its reason.
+            other => return Err(format!("it is {other}")),
+        };
+        self.record(class, String::new());
+
         if !backup.is_from_one_moment() {
             self.record("backup from several moments", backup.consistency.to_string());
             return Ok(());
         }
-        self.record("backup from one moment", String::new());
 
         let mut pairs = restored.pairs();
         let values = (1..=KEYS).map(|key| (key, pairs.remove(&[key][..]).unwrap_or_default())).collect();

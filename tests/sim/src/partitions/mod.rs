@@ -30,6 +30,7 @@ mod upkeep;
 mod volumes;
 mod workload;
 
+pub use backups::CONSISTENCY_CLASSES;
 pub use corruption::CORRUPTION_CLASSES;
 pub(crate) use life::Installation;
 pub use load::LOAD_CLASSES;
@@ -126,6 +127,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "upgrade rolled back",
     "rollback came too late",
     "cluster backed up",
+    "settled cluster backed up",
     "cluster restored",
     "restore interrupted",
     "restore cancelled",

@@ -36,7 +36,10 @@ impl World {
         if self.lose_store_after_storm(&status) {
             status = self.check_settles()?;
         }
-        self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
+        self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)?;
+
+        let status = self.check_settles()?;
+        self.check_settled_backup(&status)
     }
 
     pub(super) fn check_settles(&mut self) -> Result<ClusterStatus, String> {
