@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, NodeSpec, Operation, PartitionSink, PartitionStore, RecordChange, Request,
-    RequestError, Size, WriteBatch,
+    Cluster, ClusterConfig, KeyRange, NodeSpec, Operation, PartitionEvent, PartitionSink, PartitionStore, RecordChange,
+    Request, RequestError, Size, WriteBatch,
 };
 use raftyard_node::NodeId;
 use raftyard_node::machine::SnapshotSource;
@@ -168,12 +168,24 @@ impl PartitionStore for SlowStore {
         self.inner.snapshot(range)
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.inner.has_cheap_snapshots()
+    }
+
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         self.inner.restore(range)
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
         self.inner.measure(range)
+    }
+
+    fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
+        self.inner.known_damage(range)
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        self.inner.on_event(event);
     }
 }
 
@@ -186,6 +198,10 @@ impl WriteBatch for SlowBatch<'_> {
     fn apply(&mut self, _: Request<'_>) -> io::Result<Bytes> {
         self.commands += 1;
         Ok(Bytes::new())
+    }
+
+    fn written_bytes(&self) -> usize {
+        self.inner.written_bytes()
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -6,7 +6,8 @@
 
 use crate::{KEYS, Outcomes, Stop, WRITERS, check, restructure, setting, write};
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionSink, PartitionStore, Request, Size, WriteBatch,
+    Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionEvent, PartitionSink, PartitionStore, Request, Size,
+    WriteBatch,
 };
 use raftyard_lsm::LsmStore;
 use raftyard_node::machine::SnapshotSource;
@@ -273,5 +274,9 @@ impl PartitionStore for FaultyLsm {
 
     fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
         self.lsm.known_damage(range)
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        self.lsm.on_event(event);
     }
 }

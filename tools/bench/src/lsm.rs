@@ -5,7 +5,9 @@
 use super::ledger::Ledger;
 use super::partitions::RecordingPartitions;
 use super::records;
-use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch};
+use raftyard_cluster::{
+    KeyRange, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch,
+};
 use raftyard_lsm::LsmStore;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use raftyard_node::{Bytes, NodeId};
@@ -65,6 +67,10 @@ impl PartitionStore for RecordedLsm {
         Ok(Box::new(Source { prefix, store: self.store.snapshot(range)? }))
     }
 
+    fn has_cheap_snapshots(&self) -> bool {
+        self.store.has_cheap_snapshots()
+    }
+
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         Ok(Box::new(Sink {
             prefix: Vec::new(),
@@ -91,6 +97,10 @@ impl PartitionStore for RecordedLsm {
 
     fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
         self.store.known_damage(range)
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        self.store.on_event(event);
     }
 }
 
