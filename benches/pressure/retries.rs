@@ -200,7 +200,7 @@ impl WriteBatch for SlowBatch<'_> {
         Ok(Bytes::new())
     }
 
-    fn written_bytes(&self) -> usize {
+    fn written_bytes(&self) -> Option<usize> {
         self.inner.written_bytes()
     }
 

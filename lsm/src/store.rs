@@ -277,8 +277,8 @@ impl WriteBatch for Batch<'_> {
         Ok(())
     }
 
-    fn written_bytes(&self) -> usize {
-        self.log.written_bytes as usize
+    fn written_bytes(&self) -> Option<usize> {
+        Some(self.log.written_bytes as usize)
     }
 
     fn commit(mut self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {

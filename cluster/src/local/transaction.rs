@@ -125,7 +125,7 @@ impl<'a> Transaction<'a> {
         let batch = self.batch.take().map_or_else(|| self.begin_batch(), Ok)?;
         let response_bytes = std::mem::take(&mut self.response_bytes);
 
-        match written_bytes(&*batch) {
+        match batch.written_bytes() {
             None => self.local.monitor.gauge().set_unmeasured(),
             // A store that counts nothing must not appear to count because of the responses.
             Some(0) => {}
@@ -141,7 +141,7 @@ impl<'a> Transaction<'a> {
     /// Whether the open batch must be committed before it gets another command.
     #[inline]
     pub(super) fn is_batch_full(&self) -> bool {
-        let bytes = self.batch.as_deref().and_then(written_bytes);
+        let bytes = self.batch.as_deref().and_then(WriteBatch::written_bytes);
         bytes.is_some_and(|bytes| bytes.saturating_add(self.response_bytes) >= BATCH_BYTES_MAX)
     }
 
@@ -544,12 +544,6 @@ impl<'a> Transaction<'a> {
         let names = (!names.is_empty()).then_some(names);
         self.records.insert(Key::SeenHead, Some(encode_extended(head, names)));
     }
-}
-
-/// Returns `None` if the store does not count its bytes.
-#[inline]
-fn written_bytes(batch: &dyn WriteBatch) -> Option<usize> {
-    Some(batch.written_bytes()).filter(|bytes| *bytes != usize::MAX)
 }
 
 fn position_change((group, hosted): (&GroupId, &Option<Hosted>)) -> Change {

@@ -314,10 +314,10 @@ pub trait WriteBatch {
     /// commands, so it must be cheap.
     ///
     /// When a batch has written 4 MiB, Raftyard commits it and continues in a new batch. A cluster also admits only as
-    /// many commands as the store would write soon. The default returns `usize::MAX`, which means that the store does
-    /// not count. A batch is then limited only by the size of its commands.
-    fn written_bytes(&self) -> usize {
-        usize::MAX
+    /// many commands as the store would write soon. The default returns `None`, which means that the store does not
+    /// count. A batch is then limited only by the size of its commands.
+    fn written_bytes(&self) -> Option<usize> {
+        None
     }
 
     /// Deletes your data in `range`. A batch that clears a range contains no commands.

@@ -213,7 +213,7 @@ impl WriteBatch for Batch<'_> {
         Ok(response)
     }
 
-    fn written_bytes(&self) -> usize {
+    fn written_bytes(&self) -> Option<usize> {
         self.batch.written_bytes()
     }
 

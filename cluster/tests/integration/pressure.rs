@@ -94,8 +94,8 @@ impl WriteBatch for Batch<'_> {
         Ok(state.response.clone().unwrap_or(response))
     }
 
-    fn written_bytes(&self) -> usize {
-        self.bytes
+    fn written_bytes(&self) -> Option<usize> {
+        Some(self.bytes)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -115,7 +115,7 @@ impl WriteBatch for Batch<'_> {
         self.recording.apply(command)
     }
 
-    fn written_bytes(&self) -> usize {
+    fn written_bytes(&self) -> Option<usize> {
         self.store.written_bytes()
     }
 

@@ -290,8 +290,8 @@ impl WriteBatch for ForeignBatch<'_> {
         Ok(output.into_bytes())
     }
 
-    fn written_bytes(&self) -> usize {
-        self.written_bytes
+    fn written_bytes(&self) -> Option<usize> {
+        Some(self.written_bytes)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

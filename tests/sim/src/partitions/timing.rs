@@ -325,8 +325,8 @@ impl WriteBatch for Batch<'_> {
         self.batch.apply(command)
     }
 
-    fn written_bytes(&self) -> usize {
-        self.bytes as usize * self.store.timing.write_factor
+    fn written_bytes(&self) -> Option<usize> {
+        Some(self.bytes as usize * self.store.timing.write_factor)
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
