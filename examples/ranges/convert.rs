@@ -161,7 +161,11 @@ mod tests {
     fn the_error_for_a_torn_journal_names_a_remedy() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("data");
-        create_old(&path, &[7; 20_000]);
+
+        // The journal would compress a regular value to less than one block.
+        let next = |state: &u32| Some(state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
+        let noise = std::iter::successors(Some(1), next).map(|state| state.to_be_bytes()[0]);
+        create_old(&path, &Vec::from_iter(noise.take(20_000)));
 
         let journal = File::options().write(true).open(path.join("0.jnl")).unwrap();
         journal.write_all_at(&[0; 4096], 4096).unwrap();

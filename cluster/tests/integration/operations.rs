@@ -148,7 +148,7 @@ fn dropping_a_cluster_after_a_blocking_wait_stops_its_node() {
 }
 
 #[test]
-fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
+fn a_command_whose_response_exceeds_an_entry_is_forwarded_once() {
     let mut config = config(2, "");
     config.replicas = 1;
     let (nodes, _) = open_all(&TestCluster::new(2), 2, &config);
@@ -157,9 +157,8 @@ fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
     (0..2).for_each(|_| drop(nodes[host].propose_exactly_once("a", vec![1; 40 << 10]).wait().unwrap()));
     let group = nodes[host].node().group(route(&nodes[host], "a").group());
     let before = group.status().wait().unwrap().last_index.0;
-    let result = nodes[1 - host].propose_exactly_once("a", "x").wait();
-    assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
-    assert_eq!(result.unwrap_err().root_cause(), Cause::TooLarge);
+    let response = nodes[1 - host].propose_exactly_once("a", "x").wait().unwrap();
+    assert_eq!(response.len(), (80 << 10) + 1);
     let appended = group.status().wait().unwrap().last_index.0 - before;
     assert!(appended <= 3, "{appended} entries");
 }
