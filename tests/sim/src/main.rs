@@ -210,11 +210,12 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{Bug, plant};
     /// The bugs in stores and partitions.
-    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 4] = [
+    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 5] = [
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
+        Bug::SplitCommittedSeparately as u32..=Bug::MergeCommittedSeparately as u32,
         Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
-        Bug::ScanFollowsRoute as u32..=Bug::CancelledImportKept as u32,
+        Bug::ScanFollowsRoute as u32..=Bug::ChangedCutKept as u32,
     ];
     /// The bugs that mistake load for a failure.
     const OF_LOAD: std::ops::RangeInclusive<u32> = Bug::BusyNodeLags as u32..=Bug::InstallationHangs as u32;
