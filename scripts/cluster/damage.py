@@ -6,8 +6,8 @@ three nodes, and flips a bit in, truncates or deletes one file of one store. It 
 the data in a random order. A node may refuse to open with exit code 1 and an `error:` line, and its store is then
 emptied.
 
-Every fifth seed instead damages cold data. It flips a bit in a different partition on each of two nodes, and then uses
-only other partitions while it provokes compactions. If a node reports the damage, its bad files must disappear.
+Every fifth seed instead damages cold data. It flips a bit in a different partition on each of two nodes, and then
+provokes compactions without reading those partitions. If a node reports the damage, its bad files must disappear.
 
 A round fails if a result is wrong, if replicas differ, if a node crashes, or if a step still fails after two minutes.
 Each round has the next seed, which fixes its choices but not its timing. A failed round keeps its directory.
@@ -207,8 +207,10 @@ class Round:
         victims = (self.victim, self.bystander)
         bad_files = {node: self.damage_partition(node, cold) for node, cold in zip(victims, COLD_PARTITIONS)}
 
-        for _ in range(COLD_RESTARTS_MAX):
+        for restarts in range(COLD_RESTARTS_MAX):
             self.write(HOT_PARTITIONS)
+            if restarts >= COLD_RESTARTS_MAX // 2:
+                self.overwrite(COLD_PARTITIONS)
             time.sleep(COMPACTION_SECONDS)
 
             unaware = [node for node in victims if QUARANTINE not in node.log()]
@@ -273,6 +275,12 @@ class Round:
 
             # The outcomes above may all be unknown, so require one acknowledged write. This key never has a value.
             self.call(self.client, f"delete {key_of(first)}-probe")
+
+    def overwrite(self, partitions: Iterable[int]) -> None:
+        """A store with a tree per partition compacts a partition only after writes to it. A put reads no data."""
+        for partition in partitions:
+            for number in range(KEYS_PER_PARTITION):
+                self.change("put", key_of(partition * KEYS_PER_PARTITION + number))
 
     def back_up(self) -> None:
         self.call(self.client, "backup")
