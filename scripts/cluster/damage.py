@@ -205,7 +205,8 @@ class Round:
 
     def damage_cold_data(self) -> None:
         victims = (self.victim, self.bystander)
-        bad_files = {node: self.damage_partition(node, cold) for node, cold in zip(victims, COLD_PARTITIONS)}
+        targets = zip(victims, COLD_PARTITIONS, strict=True)
+        bad_files = {node: self.damage_partition(node, cold) for node, cold in targets}
 
         for restarts in range(COLD_RESTARTS_MAX):
             self.write(HOT_PARTITIONS)

@@ -346,7 +346,10 @@ def evict_from_cache(directory: Path) -> None:
 def targets(steps: dict[str, Step], data_mib: float) -> list[tuple[str, float, str, float]]:
     """Returns the name, the result, the relation and the bound of each target."""
     rows: list[tuple[str, float, str, float]] = []
-    for name, before in [("Add a node", steps["Steady load, four nodes"]), ("Back up", steps["Steady load, five nodes"])]:
+    for name, before in [
+        ("Add a node", steps["Steady load, four nodes"]),
+        ("Back up", steps["Steady load, five nodes"]),
+    ]:
         rows.append((f"{name}: errors", len(steps[name].tally.errors), "≤", 0))
         rows.append((f"{name}: rate / rate before", steps[name].rate() / before.rate(), "≥", 0.8))
         rows.append((f"{name}: p99 / p99 before", steps[name].p99_ms() / before.p99_ms(), "≤", 3))

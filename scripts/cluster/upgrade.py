@@ -2,7 +2,7 @@
 """Upgrades three processes of the previous release, one at a time, first for a `Cluster` and then for the server.
 
 Clients append unique tokens to a few keys all the time, and the `Cluster` also splits and merges its partitions. One
-node of the server is rolled back on the way. A node of the `Cluster` cannot be, because it has converted its `LsmStore`.
+node of the server is rolled back on the way. A node of the `Cluster` cannot be, because its `LsmStore` is converted.
 Fails if an acknowledged write is lost, if a rejected write is applied, if any write is applied twice, or if the cluster
 stops making progress.
 """
