@@ -76,7 +76,7 @@ pub(crate) fn partitions(root: &Path, pairs: u64) -> Result<()> {
 /// Adds a second node, which receives a replica of each partition. The first node is idle, and writes next to nothing.
 pub(crate) fn join(root: &Path, pairs: u64) -> Result<()> {
     let specs = [new_spec(1)?, new_spec(2)?];
-    let mut config = ClusterConfig::join(specs.iter().map(|spec| spec.address));
+    let mut config = ClusterConfig::join([specs[0].address]);
     config.initial_splits = splits(4);
     config.replicas = 2;
 
