@@ -77,8 +77,8 @@ fn add_candidates<'a>(contents: &'a Contents, span: &Span, candidates: &mut Vec<
     Ok(())
 }
 
-/// Divides the bytes into equal shares, and picks one candidate in each. Returns the picked candidates that are current,
-/// each with the size of its shares.
+/// Divides the bytes into equal shares, and picks one candidate in each. Returns the picked candidates that are
+/// current, each with the size of its shares.
 fn look_up(candidates: &[Candidate<'_>], total: u64) -> io::Result<Vec<Weight>> {
     let count = (total / LOOKUP_BYTES).clamp(LOOKUPS_MIN, LOOKUPS_MAX);
     let share = total / count;

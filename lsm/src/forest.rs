@@ -26,8 +26,8 @@ type Trees = SharedMap<Arc<Tree>>;
 
 pub(crate) struct Forest {
     trees: Published<Trees>,
-    /// The locks are taken in the order of these fields, and before that of a tree. This one has the last changes of the
-    /// trees that were retired since the last sync.
+    /// The locks are taken in the order of these fields, and before that of a tree. This one has the last changes of
+    /// the trees that were retired since the last sync.
     retired: Mutex<Vec<Record>>,
     lanes: Sharded<Mutex<Lane>>,
     next_commit: AtomicU64,

@@ -1,7 +1,8 @@
 //! A ready-made, durable store for the partitions of a `Cluster`.
 //!
 //! You write one function for commands, which gets a [`Transaction`], and one for queries, which gets a [`View`].
-//! [`LsmStore`] provides everything else, on the tables of `lsm-tree`. `docs/library/tutorial.md` has a complete program.
+//! [`LsmStore`] provides everything else, on the tables of `lsm-tree`. `docs/library/tutorial.md` has a complete
+//! program.
 //!
 //! # Examples
 //!

@@ -40,7 +40,8 @@ fn key(partition: usize) -> Bytes {
     format!("{partition:04}").into()
 }
 
-/// Writes to all partitions at full speed until `work` sets its flag. Returns the longest write, and the result of `work`.
+/// Writes to all partitions at full speed until `work` sets its flag. Returns the longest write, and the result of
+/// `work`.
 fn longest_write<T>(nodes: &[Cluster], work: impl FnOnce(Arc<AtomicBool>) -> T) -> (Duration, T) {
     let is_over = Arc::new(AtomicBool::new(false));
     let write = |writer: usize| {

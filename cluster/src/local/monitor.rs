@@ -21,8 +21,8 @@ use timing::{REMEMBERED_FOR, SMALL_BYTES, Timing};
 const FAILURES_MIN: u32 = 2;
 /// An error's text is cut to this many characters, because every poll carries it.
 const ERROR_CHARS_MAX: usize = 200;
-/// A job with a commit of this size updates the gauge as soon as that job ends, because admission control must learn quickly
-/// that commands are expensive.
+/// A job with a commit of this size updates the gauge as soon as that job ends, because admission control must learn
+/// quickly that commands are expensive.
 const REPORTED_BYTES_MIN: usize = BATCH_BYTES_MAX / 4;
 
 pub(crate) struct Monitor {

@@ -159,7 +159,8 @@ impl Fixture {
         self.nodes[0].backup_to(self.store.clone()).await.unwrap().consistency
     }
 
-    /// Runs `work` while the clients of `nodes` move the values between the first partition and the keys after `prefix`.
+    /// Runs `work` while the clients of `nodes` move the values between the first partition and the keys after
+    /// `prefix`.
     fn during_renames<T>(&self, nodes: &[Cluster], prefix: &str, work: impl Future<Output = T>) -> T {
         let is_done = Cell::new(false);
         let write = async |number: usize, key: &str, data: &'static str| {

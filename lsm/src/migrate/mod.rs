@@ -1,7 +1,7 @@
 //! Opens a store of format 1, which release 0.1.5 has written: one tree of the engine for all partitions.
 //!
-//! The conversion copies no table. Each old table becomes a part of the new runs, until a compaction replaces it. Before
-//! the conversion, the syncs go to the old journal, so that release 0.1.5 can still open the store.
+//! The conversion copies no table. Each old table becomes a part of the new runs, until a compaction replaces it.
+//! Before the conversion, the syncs go to the old journal, so that release 0.1.5 can still open the store.
 
 mod area;
 mod journal;
@@ -62,8 +62,8 @@ pub(crate) fn is_used(path: &Path) -> bool {
     OldJournal::is_used(path)
 }
 
-/// The engine writes the manifest's checksum but never verifies it, and would create an empty tree if the pointer to the
-/// manifest were missing.
+/// The engine writes the manifest's checksum but never verifies it, and would create an empty tree if the pointer to
+/// the manifest were missing.
 fn check_manifest(path: &Path) -> io::Result<()> {
     let invalid = || corrupt("the manifest has a wrong checksum");
 

@@ -4,8 +4,8 @@ use super::*;
 use crate::error::{classify, is_corrupt};
 use raftyard_testkit::wait_until;
 
-/// Three partitions that are small enough to share one table. The engine reads up to two blocks beyond a range, so key 4
-/// is further away from the other partitions.
+/// Three partitions that are small enough to share one table. The engine reads up to two blocks beyond a range, so key
+/// 4 is further away from the other partitions.
 const PARTITIONS: [Range<u32>; 3] = [0..1, 1..7, 7..8];
 
 /// Returns a closed store in which the block with key 4 is corrupt, and the file with that block.

@@ -36,7 +36,8 @@ pub(crate) struct Capture<'a> {
     duration: Duration,
     /// The time that a replica gets for a few steps of hashing. The number of steps has no limit.
     pub(super) step_timeout: Duration,
-    /// Whether the views have waited since the start of a backup. They may have outlived their replicas, or the reverse.
+    /// Whether the views have waited since the start of a backup. They may have outlived their replicas, or the
+    /// reverse.
     pub(crate) is_of_moment: bool,
 }
 

@@ -159,7 +159,8 @@ impl Admission {
         }
         self.blocked_at = None;
 
-        // The groups share a store's window, so a group that has used it must wait behind the groups that found it full.
+        // The groups share a store's window, so a group that has used it must wait behind the groups that found it
+        // full.
         let takes_turns = view.cx.store_window < usize::MAX;
         let share = view.cx.store_window.div_ceil(self.backlog.group_count().max(1));
         let mut had_turn = Vec::new();
@@ -193,8 +194,8 @@ impl Admission {
         }
     }
 
-    /// Appends a group's proposals until the core has `proposals_max` in flight, and adds the number of served proposals to
-    /// `served`. Returns false if the next turn could serve more of the group's proposals.
+    /// Appends a group's proposals until the core has `proposals_max` in flight, and adds the number of served
+    /// proposals to `served`. Returns false if the next turn could serve more of the group's proposals.
     fn serve(
         &mut self,
         view: &mut AdmissionView<'_>,

@@ -7,8 +7,8 @@
 //! 2. The next commands may be different. Like TCP's slow start, the window therefore grows only as proposals complete,
 //!    and shrinks while it is not used.
 //!
-//! Proposals that do not commit, for example because their group has lost its majority, are *stuck*. They cause the store no
-//! work, so they do not count against the other groups.
+//! Proposals that do not commit, for example because their group has lost its majority, are *stuck*. They cause the
+//! store no work, so they do not count against the other groups.
 
 use super::waiting_time::Window;
 use crate::core::context::Context;
@@ -73,8 +73,8 @@ impl StoreWindow {
     }
 }
 
-/// Returns the window that blocks a leader while the proposals in flight fill the store's window. A group with less than an
-/// equal share may still use a reserve. Otherwise, one busy group could keep the whole window.
+/// Returns the window that blocks a leader while the proposals in flight fill the store's window. A group with less
+/// than an equal share may still use a reserve. Otherwise, one busy group could keep the whole window.
 #[cold]
 pub(super) fn exceeded_share(cx: &Context, replicas: &ReplicaTable, replica: &Replica) -> Option<Window> {
     if cx.jobs.gauge().is_some_and(|gauge| gauge.is_exempt(replica.raft.group())) {
@@ -93,7 +93,8 @@ pub(super) fn exceeded_share(cx: &Context, replicas: &ReplicaTable, replica: &Re
     (has_share || !has_reserve).then_some(window)
 }
 
-/// Counts the uncommitted proposals of a replica, if the oldest of them has waited for as long as a whole window should take.
+/// Counts the uncommitted proposals of a replica, if the oldest of them has waited for as long as a whole window should
+/// take.
 fn stuck_proposals(cx: &Context, replica: &Replica) -> usize {
     let Some((count, age)) = replica.uncommitted_proposals(Tick::of(cx.now)) else { return 0 };
     if age >= ticks_of(cx.config.proposal_timeout / TIMEOUT_DIVISOR) { count } else { 0 }

@@ -146,8 +146,8 @@ impl Outgoing {
         }
     }
 
-    /// Handles a part of a large reply. While parts arrive, a call with a deadline may last until that deadline. Returns
-    /// false if no caller waits for the reply.
+    /// Handles a part of a large reply. While parts arrive, a call with a deadline may last until that deadline.
+    /// Returns false if no caller waits for the reply.
     #[cold]
     pub(super) fn handle_part(&mut self, cx: &mut Context, node: NodeId, part: ReplyPart, payload: &[u8]) -> bool {
         let is_expected = |sent: &&mut Sent| part.id.boot == cx.config.boot && sent.waiter.share.node == node;

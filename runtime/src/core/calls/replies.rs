@@ -2,8 +2,9 @@
 //!
 //! A reply that waits too long loses its data, but is still sent, so that the caller does not wait for its whole timeout.
 //!
-//! A reply beyond `entry_bytes_max` is sent in parts. Each part takes turns with the other replies, so it delays neither them
-//! nor the core. A core receives one parted reply at a time, because it needs memory for the whole response.
+//! A reply beyond `entry_bytes_max` is sent in parts. Each part takes turns with the other replies, so it delays
+//! neither them nor the core. A core receives one parted reply at a time, because it needs memory for the whole
+//! response.
 
 use super::CallView;
 use crate::call::{CallId, Response, Ticket};
