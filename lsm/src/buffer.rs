@@ -8,6 +8,18 @@ use raftyard_cluster::Direction;
 /// The memory of an entry apart from its bytes: its share of a node that is partly empty.
 const ENTRY_OVERHEAD_BYTES: u64 = 72;
 
+/// A tagged key and its new value, which is inline if it is short enough.
+pub(crate) type Write<'a> = (&'a [u8], Value<'a, &'a Slice>);
+
+pub(crate) fn as_write((key, value): &Entry) -> Write<'_> {
+    let value = match value {
+        None => Value::Nothing,
+        Some(value) if value.len() <= INLINE_BYTES_MAX => Value::Inline(value),
+        Some(value) => Value::Object(value),
+    };
+    (key, value)
+}
+
 /// Returns the memory that an entry needs in a buffer.
 #[inline]
 pub(crate) fn entry_bytes(key: &[u8], value: Option<&[u8]>) -> u64 {
@@ -49,23 +61,17 @@ impl Buffer {
         self.entries.for_each(span, &mut |key, value| visit(key, as_bytes(value)));
     }
 
-    /// Prepares the CPU's cache for writing these entries.
-    pub(crate) fn prefetch(&self, entries: &[Entry]) {
-        if entries.len() > 1 {
-            self.entries.prefetch(entries.iter().map(|(key, _)| &key[..]));
+    /// Prepares the CPU's cache for these writes.
+    pub(crate) fn prefetch(&self, writes: &[Write<'_>]) {
+        if writes.len() > 1 {
+            self.entries.prefetch(writes.iter().map(|(key, _)| *key));
         }
     }
 
     #[inline]
-    pub(crate) fn insert(&mut self, key: &[u8], value: Option<&Slice>) {
-        let stored = match value {
-            None => Value::Nothing,
-            Some(value) if value.len() <= INLINE_BYTES_MAX => Value::Inline(value),
-            Some(value) => Value::Object(value.clone()),
-        };
-
-        self.bytes += entry_bytes(key, value.map(Slice::as_slice));
-        self.entries.insert(key, stored, |old| self.bytes -= entry_bytes(key, as_bytes(old)));
+    pub(crate) fn insert(&mut self, (key, value): Write<'_>) {
+        self.bytes += entry_bytes(key, as_bytes(value));
+        self.entries.insert(key, value.cloned(), |old| self.bytes -= entry_bytes(key, as_bytes(old)));
     }
 
     pub(crate) fn remove(&mut self, span: &Span) {
@@ -79,13 +85,13 @@ impl Buffer {
             *self = newer.clone();
             keys::around(span).iter().for_each(|side| self.remove(side));
         } else {
-            newer.scan(span.clone(), Direction::Forward).for_each(|(key, value)| self.insert(&key, value.as_ref()));
+            newer.entries.for_each(span, &mut |key, value| self.insert((key, value)));
         }
     }
 }
 
 #[inline]
-fn as_bytes<'a>(value: Value<'a, &'a Slice>) -> Option<&'a [u8]> {
+pub(crate) fn as_bytes<'a>(value: Value<'a, &'a Slice>) -> Option<&'a [u8]> {
     match value {
         Value::Nothing => None,
         Value::Inline(bytes) => Some(bytes),
@@ -94,7 +100,7 @@ fn as_bytes<'a>(value: Value<'a, &'a Slice>) -> Option<&'a [u8]> {
 }
 
 #[inline]
-fn to_slice(value: Value<'_, &Slice>) -> Option<Slice> {
+pub(crate) fn to_slice(value: Value<'_, &Slice>) -> Option<Slice> {
     match value {
         Value::Nothing => None,
         Value::Inline(bytes) => Some(Slice::new(bytes)),

@@ -1,13 +1,14 @@
 //! The uncommitted changes of a batch, and the reads that see them.
 
+use crate::buffer::to_slice;
 use crate::journal::operation_bytes;
 use crate::keys::{self, Entry, Span};
 use crate::moment::{Moment, Pair};
 use crate::run::Run;
+use crate::writes::Writes;
 use lsm_tree::Slice;
 use raftyard_cluster::{Direction, RecordChange};
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::io;
 
 /// The fields take effect in their order.
@@ -16,18 +17,17 @@ pub(crate) struct Changes {
     pub(crate) cleared: Vec<Span>,
     /// The tables of a snapshot, which are within a cleared span.
     pub(crate) ingested: Run,
-    /// The new values by key. `None` is a deletion.
-    pub(crate) writes: BTreeMap<Slice, Option<Slice>>,
+    pub(crate) writes: Writes,
     pub(crate) records: Vec<Entry>,
 }
 
 impl Changes {
     /// Returns the size of the changes in the journal.
     pub(crate) fn bytes(&self) -> u64 {
-        let entries = self.writes.iter().chain(self.records.iter().map(|(key, value)| (key, value)));
-        let written: u64 = entries.map(|(key, value)| operation_bytes(key, value.as_deref())).sum();
+        let records = self.records.iter().map(|(key, value)| operation_bytes(key, value.as_deref()));
+        let cleared = self.cleared.iter().map(|span| operation_bytes(&span.start, Some(&span.end)));
 
-        written + self.cleared.iter().map(|span| operation_bytes(&span.start, Some(&span.end))).sum::<u64>()
+        self.writes.journal_bytes() + records.chain(cleared).sum::<u64>()
     }
 
     pub(crate) fn write_records(&mut self, records: &[RecordChange]) {
@@ -37,7 +37,7 @@ impl Changes {
 
     pub(crate) fn get(&self, moment: &Moment, key: &Slice) -> io::Result<Option<Slice>> {
         match self.writes.get(key) {
-            Some(value) => Ok(value.clone()),
+            Some((_, value)) => Ok(to_slice(value)),
             None if self.cleared.iter().any(|span| span.contains(key)) => Ok(None),
             None => moment.get(key),
         }
@@ -51,14 +51,14 @@ impl Changes {
     ) -> impl Iterator<Item = io::Result<Pair>> + use<'_> {
         let visible = self.cleared.iter().fold(vec![span.clone()], |parts, cleared| keys::without(&parts, cleared));
         let mut committed = moment.scan(&visible, direction).peekable();
-        let mut written = keys::directed(self.writes.range(span), direction).peekable();
+        let mut written = self.writes.scan(span, direction).peekable();
 
         std::iter::from_fn(move || {
             loop {
                 let Some((new, _)) = written.peek() else { return committed.next() };
                 let order = match committed.peek() {
-                    Some(Ok((old, _))) if direction == Direction::Forward => old.cmp(new),
-                    Some(Ok((old, _))) => old.cmp(new).reverse(),
+                    Some(Ok((old, _))) if direction == Direction::Forward => keys::compare(old, new),
+                    Some(Ok((old, _))) => keys::compare(new, old),
                     Some(Err(_)) => Ordering::Less,
                     None => Ordering::Greater,
                 };
@@ -69,8 +69,9 @@ impl Changes {
                     Ordering::Greater => {}
                 }
 
-                if let (key, Some(value)) = written.next()? {
-                    return Some(Ok((key.clone(), value.clone())));
+                let (key, value) = written.next()?;
+                if let Some(value) = to_slice(value) {
+                    return Some(Ok((Slice::new(key), value)));
                 }
             }
         })

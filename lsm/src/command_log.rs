@@ -2,14 +2,13 @@
 
 use crate::buffer::entry_bytes;
 use crate::changes::Changes;
-use lsm_tree::Slice;
 use raftyard_cluster::KeyRange;
 use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Default)]
 pub(crate) struct CommandLog {
-    /// Each changed key of the batch, with the write that the batch had for it before.
-    previous: Vec<(Slice, Option<Option<Slice>>)>,
+    /// The number of operations that the batch had before the command.
+    writes: usize,
     /// The number of spans that the batch had cleared before the command.
     cleared: usize,
     /// The hashes of the key and of the value of each operation.
@@ -20,34 +19,21 @@ pub(crate) struct CommandLog {
 
 impl CommandLog {
     pub(crate) fn start(&mut self, changes: &Changes) {
-        self.previous.clear();
         self.hashes.clear();
+        self.writes = changes.writes.len();
         self.cleared = changes.cleared.len();
     }
 
-    /// Adds a write to the batch.
+    /// Adds a write to the batch. The key has no tag.
     #[inline]
-    pub(crate) fn insert(&mut self, changes: &mut Changes, key: Slice, value: Option<Slice>) {
-        self.written_bytes += entry_bytes(&key, value.as_deref());
-
-        let previous = changes.writes.insert(key.clone(), value);
-        self.previous.push((key, previous));
+    pub(crate) fn write(&mut self, changes: &mut Changes, key: &[u8], value: Option<&[u8]>) {
+        self.written_bytes += entry_bytes(key, value);
+        changes.writes.push(key, value);
     }
 
-    /// Notes writes that the caller has removed from the batch.
-    pub(crate) fn note_removed(&mut self, writes: impl Iterator<Item = (Slice, Option<Slice>)>) {
-        self.previous.extend(writes.map(|(key, value)| (key, Some(value))));
-    }
-
-    pub(crate) fn undo(&mut self, changes: &mut Changes) {
+    pub(crate) fn undo(&self, changes: &mut Changes) {
         changes.cleared.truncate(self.cleared);
-
-        for (key, previous) in self.previous.drain(..).rev() {
-            match previous {
-                Some(value) => changes.writes.insert(key, value),
-                None => changes.writes.remove(&key),
-            };
-        }
+        changes.writes.truncate(self.writes);
     }
 
     #[inline]

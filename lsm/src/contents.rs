@@ -1,7 +1,8 @@
 //! The data of one tree, which is a stack of layers: the buffers, and below them the runs.
 
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, Write};
 use crate::keys::{self, Span};
+use crate::map::Value;
 use crate::merge::Merge;
 use crate::run::{Entries, Piece, Run, RunScan, Runs};
 use lsm_tree::Slice;
@@ -71,14 +72,14 @@ impl Contents {
 
     /// A deletion leaves no entry, unless an older layer may have the key.
     #[inline]
-    pub(crate) fn write(&mut self, key: &Slice, value: Option<&Slice>) {
-        let may_be_older = |key: &Slice| {
+    pub(crate) fn write(&mut self, (key, value): Write<'_>) {
+        let may_be_older = || {
             let is_frozen = self.frozen.as_ref().is_some_and(|frozen| frozen.contains(key));
             is_frozen || self.runs.iter().any(|run| run.piece_of(key).is_some())
         };
 
-        if value.is_some() || may_be_older(key) {
-            self.active.insert(key, value);
+        if !matches!(value, Value::Nothing) || may_be_older() {
+            self.active.insert((key, value));
         } else {
             self.active.remove(&keys::only(key));
         }

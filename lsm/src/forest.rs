@@ -7,6 +7,7 @@
 //! each commit completely or not at all.
 
 use crate::budget::Budget;
+use crate::buffer::{Write, as_write};
 use crate::changes::Changes;
 use crate::contents::Contents;
 use crate::journal::{Epoch, Record, StoredTree, Unsynced};
@@ -137,34 +138,23 @@ impl Forest {
 
     /// `bytes` is the size of the changes in the journal.
     pub(crate) fn commit(&self, changes: Changes, bytes: u64) {
+        let Changes { cleared, ingested, writes, records } = changes;
+        let writes = writes.to_vec();
+
         let mut lane = self.own_lane();
         self.budget.note_unsynced(bytes);
 
-        let Changes { cleared, ingested, writes, records } = changes;
         let number = self.next_commit.fetch_add(1, Ordering::Relaxed);
         lane.records.extend(records.into_iter().map(|record| (number, record)));
 
         let trees = self.trees.load();
-        let mut touched: Vec<&Arc<Tree>> = Vec::new();
-        for key in writes.keys() {
-            if touched.last().is_none_or(|tree| keys::compare(&tree.span.end, key).is_le()) {
-                touched.push(trees.floor(key).expect("the trees cover all keys"));
-            }
-        }
+        let mut parts = divide(&trees, &writes);
+        parts.extend(cleared.iter().flat_map(|span| overlapping(&trees, span)).map(|tree| (tree, &[][..])));
 
-        if !cleared.is_empty() {
-            touched.extend(cleared.iter().flat_map(|span| overlapping(&trees, span)));
-            touched.sort_by_key(|tree| &tree.span.start);
-            touched.dedup_by_key(|tree| Arc::as_ptr(tree));
-        }
-
-        let writes = Vec::from_iter(writes);
-        let mut rest = &writes[..];
-        for tree in touched {
-            let count = rest.iter().take_while(|(key, _)| keys::compare(key, &tree.span.end).is_lt()).count();
-            let own;
-            (own, rest) = rest.split_at(count);
-            tree.commit(&cleared, &ingested, own);
+        // The sort is stable, so the writes of one tree keep their order.
+        parts.sort_by_key(|(tree, _)| Arc::as_ptr(tree));
+        for own in parts.chunk_by(|(left, _), (right, _)| Arc::ptr_eq(left, right)) {
+            own[0].0.commit(&cleared, &ingested, own.iter().map(|(_, writes)| *writes));
         }
     }
 
@@ -227,15 +217,34 @@ impl Forest {
         records.sort_by_key(|(number, _)| *number);
         let mut latest = BTreeMap::new();
         latest.extend(records.into_iter().map(|(_, record)| record));
+        let latest = Vec::from_iter(latest);
+        let writes: Vec<_> = latest.iter().map(as_write).collect();
 
         let tree = self.trees(&keys::record_span()).remove(0);
-        tree.commit(&[], &Run::default(), &Vec::from_iter(latest));
+        tree.commit(&[], &Run::default(), [&writes[..]]);
         tree
     }
 }
 
 fn insert(trees: &mut Trees, tree: Arc<Tree>) {
     trees.insert(&tree.span.start.clone(), Value::Object(tree), |_| {});
+}
+
+/// Divides the writes wherever the next write belongs to another tree.
+fn divide<'a>(trees: &'a Trees, mut writes: &'a [Write<'a>]) -> Vec<(&'a Arc<Tree>, &'a [Write<'a>])> {
+    let mut parts = Vec::new();
+
+    while let Some((first, _)) = writes.first() {
+        let tree = trees.floor(first).expect("the trees cover all keys");
+        let start = tree.span.start.as_slice();
+        let end = tree.span.end.as_slice();
+        let is_inside = |key: &[u8]| keys::compare(start, key).is_le() && keys::compare(key, end).is_lt();
+
+        let own;
+        (own, writes) = writes.split_at(1 + writes[1..].iter().take_while(|(key, _)| is_inside(key)).count());
+        parts.push((tree, own));
+    }
+    parts
 }
 
 fn take_records(lanes: &mut [MutexGuard<'_, Lane>]) -> Vec<(u64, Entry)> {

@@ -25,9 +25,20 @@ pub(crate) fn record_key(key: &[u8]) -> Slice {
     join(&[RECORD], key)
 }
 
-/// The engine panics on a very long key. A key that is cut to just above the limit keeps its order among valid keys.
 pub(crate) fn data_key(key: &[u8]) -> Slice {
-    join(&[DATA], &key[..key.len().min(KEY_BYTES_MAX + 1)])
+    join(&[DATA], shortened(key))
+}
+
+#[inline]
+pub(crate) fn put_data_key(output: &mut Vec<u8>, key: &[u8]) {
+    output.push(DATA);
+    output.extend_from_slice(shortened(key));
+}
+
+/// The engine panics on a very long key. A key that is cut to just above the limit keeps its order among valid keys.
+#[inline]
+fn shortened(key: &[u8]) -> &[u8] {
+    &key[..key.len().min(KEY_BYTES_MAX + 1)]
 }
 
 pub(crate) fn is_data(key: &[u8]) -> bool {
@@ -36,6 +47,14 @@ pub(crate) fn is_data(key: &[u8]) -> bool {
 
 pub(crate) fn data_span(range: &KeyRange) -> Span {
     data_key(&range.start)..range.end.as_deref().map_or([END].into(), data_key)
+}
+
+/// Whether `span` is the [`data_span`] of `range`. The result is false if a bound is too long for a key.
+#[inline]
+pub(crate) fn is_data_span(span: &Span, range: &KeyRange) -> bool {
+    let is_key = |own: &[u8], key: &[u8]| is_data(own) && without_tag(own) == key;
+    is_key(&span.start, &range.start)
+        && range.end.as_ref().map_or_else(|| *span.end == [END], |end| is_key(&span.end, end))
 }
 
 pub(crate) fn record_span() -> Span {
@@ -51,8 +70,8 @@ pub(crate) fn successor(key: &[u8]) -> Slice {
     join(key, &[0])
 }
 
-pub(crate) fn only(key: &Slice) -> Span {
-    key.clone()..successor(key)
+pub(crate) fn only(key: &[u8]) -> Span {
+    Slice::new(key)..successor(key)
 }
 
 pub(crate) fn overlap(left: &Span, right: &Span) -> bool {

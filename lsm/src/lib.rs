@@ -54,6 +54,7 @@ mod transaction;
 mod transfer;
 mod tree;
 mod writer;
+mod writes;
 
 pub use config::LsmConfig;
 pub use keys::KEY_BYTES_MAX;

@@ -6,9 +6,10 @@ use crate::merge::Merge;
 use crate::run::Runs;
 use crate::tree::Tree;
 use lsm_tree::Slice;
-use raftyard_cluster::Direction;
+use raftyard_cluster::{Direction, KeyRange};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A scan that passes this many deleted keys in a row removes them from its tree.
 const TRIMMED_KEYS_MIN: usize = 128;
@@ -22,11 +23,20 @@ pub(crate) type Pairs = std::iter::Flatten<std::vec::IntoIter<TreeScan>>;
 pub(crate) struct Moment {
     /// Adjacent trees in ascending order. There is usually one.
     parts: Vec<(Arc<Tree>, Contents)>,
+    was_scanned: AtomicBool,
 }
 
 impl Moment {
     pub(crate) const fn new(parts: Vec<(Arc<Tree>, Contents)>) -> Moment {
-        Moment { parts }
+        Moment { parts, was_scanned: AtomicBool::new(false) }
+    }
+
+    /// Whether the view suits another command of the partition with this range. A scan may have trimmed the tree, and
+    /// the old view would pass the deleted keys again.
+    #[inline]
+    pub(crate) fn is_reusable_for(&self, range: &KeyRange) -> bool {
+        let is_own = matches!(&self.parts[..], [(tree, _)] if keys::is_data_span(&tree.span, range));
+        is_own && !self.was_scanned.load(Ordering::Relaxed)
     }
 
     pub(crate) fn contents(&self) -> impl Iterator<Item = &Contents> {
@@ -43,6 +53,8 @@ impl Moment {
 
     /// `spans` must be in ascending order. The result may outlive the view.
     pub(crate) fn scan(&self, spans: &[Span], direction: Direction) -> Pairs {
+        self.was_scanned.store(true, Ordering::Relaxed);
+
         let mut scans = Vec::with_capacity(1);
         for span in spans {
             for (tree, contents) in &self.parts {

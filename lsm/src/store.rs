@@ -8,6 +8,7 @@ use crate::engine::Engine;
 use crate::error::{is_corrupt, is_local, is_no_space, is_shortage, panic_message, reword};
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX};
+use crate::moment::Moment;
 use crate::transaction::{Rules, Transaction, View, copy_pair};
 use crate::transfer::{Sink, Source};
 use raftyard_cluster::{
@@ -115,7 +116,7 @@ impl PartitionStore for LsmStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        Ok(Box::new(Batch { store: self, changes: Changes::default(), log: CommandLog::default() }))
+        Ok(Box::new(Batch { store: self, changes: Changes::default(), log: CommandLog::default(), moment: None }))
     }
 
     fn accepts_concurrent_batches(&self) -> bool {
@@ -139,7 +140,8 @@ impl PartitionStore for LsmStore {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         let mut no_changes = Changes::default();
-        let view = View::new(&self.engine, &mut no_changes, query.range, Rules::Query);
+        let moment = self.engine.forest.partition(&keys::data_span(query.range));
+        let view = View::new(&moment, &mut no_changes, query.range, Rules::Query);
 
         let result = (self.query)(query, &view);
         view.finish(result)?
@@ -209,6 +211,8 @@ struct Batch<'a> {
     store: &'a LsmStore,
     changes: Changes,
     log: CommandLog,
+    /// The view of the last command. Only this batch can change the data of that partition.
+    moment: Option<Moment>,
 }
 
 impl Batch<'_> {
@@ -229,10 +233,12 @@ impl Batch<'_> {
 
     #[inline]
     fn run_once(&mut self, command: Request<'_>, rules: Rules) -> io::Result<io::Result<Bytes>> {
-        let engine = &*self.store.engine;
+        let forest = &self.store.engine.forest;
+        self.moment.take_if(|moment| !moment.is_reusable_for(command.range));
+        let moment = self.moment.get_or_insert_with(|| forest.partition(&keys::data_span(command.range)));
         self.log.start(&self.changes);
 
-        let view = View::new(engine, &mut self.changes, command.range, rules);
+        let view = View::new(moment, &mut self.changes, command.range, rules);
         let mut transaction = Transaction { view, log: &mut self.log };
 
         let result =
@@ -271,7 +277,7 @@ impl WriteBatch for Batch<'_> {
 
         // The deletion of single keys would keep a corrupt table, and would need space on a full disk.
         if !span.is_empty() {
-            self.changes.writes.extract_if(span.clone(), |_, _| true).for_each(drop);
+            self.changes.writes.withdraw(&span);
             self.changes.cleared.push(span);
         }
         Ok(())
@@ -282,6 +288,9 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(mut self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        // The commit would have to copy the nodes that a view shares.
+        self.moment = None;
+
         self.changes.write_records(records);
         self.store.engine.commit(self.changes)
     }

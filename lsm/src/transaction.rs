@@ -3,7 +3,6 @@
 use crate::buffer::entry_bytes;
 use crate::changes::Changes;
 use crate::command_log::CommandLog;
-use crate::engine::Engine;
 use crate::error::{duplicate, store_panic};
 use crate::keys::{self, KEY_BYTES_MAX, Span};
 use crate::moment::{Moment, Pair};
@@ -27,7 +26,7 @@ const BEYOND_PARTITION: &str = "the request reaches beyond its partition; keep k
 /// After an error of any method, the request fails even if your function ignores that error. A result is therefore
 /// never based on only a part of the data.
 pub struct View<'a> {
-    moment: Moment,
+    moment: &'a Moment,
     changes: &'a mut Changes,
     range: &'a KeyRange,
     rules: Rules,
@@ -53,8 +52,9 @@ impl<'a> View<'a> {
     /// # Errors
     /// Fails if the key is outside the request's range, or if the storage has failed.
     pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Bytes>> {
-        let key = self.checked_key(key.as_ref())?;
-        let value = self.watch(|| self.changes.get(&self.moment, &key))?;
+        self.check_key(key.as_ref())?;
+        let key = keys::data_key(key.as_ref());
+        let value = self.watch(|| self.changes.get(self.moment, &key))?;
 
         Ok(value.as_deref().map(Bytes::copy_from_slice))
     }
@@ -73,7 +73,7 @@ impl<'a> View<'a> {
         let starts_outside = if direction == Direction::Forward { is_left_out } else { is_right_out };
 
         let span = self.range.intersection(range).filter(|_| !starts_outside).as_ref().map(keys::data_span);
-        let mut pairs = self.guard(|| span.map(|span| self.changes.scan(&self.moment, span, direction)));
+        let mut pairs = self.guard(|| span.map(|span| self.changes.scan(self.moment, span, direction)));
 
         let inside = std::iter::from_fn(move || {
             let pairs = pairs.as_mut().filter(|_| self.failure.get().is_none())?;
@@ -83,8 +83,7 @@ impl<'a> View<'a> {
         inside.map(|pair| pair.map(copy_pair)).chain(outside.map(|message| Err(self.reject(message))))
     }
 
-    pub(crate) fn new(engine: &Engine, changes: &'a mut Changes, range: &'a KeyRange, rules: Rules) -> View<'a> {
-        let moment = engine.forest.partition(&keys::data_span(range));
+    pub(crate) fn new(moment: &'a Moment, changes: &'a mut Changes, range: &'a KeyRange, rules: Rules) -> View<'a> {
         View { moment, changes, range, rules, failure: OnceLock::new(), mistake: OnceLock::new() }
     }
 
@@ -120,9 +119,10 @@ impl<'a> View<'a> {
         guard(&self.failure, read)
     }
 
-    fn checked_key(&self, key: &[u8]) -> io::Result<Slice> {
+    #[inline]
+    fn check_key(&self, key: &[u8]) -> io::Result<()> {
         match self.rules {
-            _ if self.range.contains(key) => Ok(keys::data_key(key)),
+            _ if self.range.contains(key) => Ok(()),
             // The function may have stored this text.
             Rules::Unchecked => {
                 Err(self.reject("a key is outside the request's partition; check it with range.contains first"))
@@ -199,18 +199,16 @@ impl Transaction<'_> {
             self.view.reject(BEYOND_PARTITION);
         } else if let Some(range) = self.view.range.intersection(range) {
             self.log.hash_deletion(&range);
-            guard(&self.view.failure, || {
-                clear(&self.view.moment, self.view.changes, self.log, keys::data_span(&range))
-            });
+            guard(&self.view.failure, || clear(self.view.moment, self.view.changes, self.log, keys::data_span(&range)));
         }
     }
 
     #[inline]
     fn write(&mut self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
-        let logical = self.view.checked_key(key)?;
+        self.view.check_key(key)?;
 
         self.log.hash_write(key, value);
-        self.log.insert(self.view.changes, logical, value.map(Slice::new));
+        self.log.write(self.view.changes, key, value);
         Ok(())
     }
 }
@@ -239,9 +237,9 @@ fn clear(moment: &Moment, changes: &mut Changes, log: &mut CommandLog, span: Spa
         return;
     }
 
-    log.note_removed(changes.writes.extract_if(span.clone(), |_, _| true));
+    changes.writes.withdraw(&span);
     match keys_if_few(moment, &span) {
-        Some(keys) => keys.into_iter().for_each(|key| log.insert(changes, key, None)),
+        Some(keys) => keys.iter().for_each(|key| log.write(changes, keys::without_tag(key), None)),
         None => changes.cleared.push(span),
     }
 }

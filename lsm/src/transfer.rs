@@ -160,7 +160,7 @@ impl PartitionSink for Sink {
 
         let mut changes = Changes { ingested: Run::new(self.pieces), ..Changes::default() };
         changes.cleared.extend(Some(keys::data_span(replaced)).filter(|span| !span.is_empty()));
-        changes.writes.extend(self.pending);
+        self.pending.iter().for_each(|(key, value)| changes.writes.push(keys::without_tag(key), value.as_deref()));
         changes.write_records(records);
 
         self.engine.forest.align(&keys::data_span(&self.range));

@@ -1,21 +1,19 @@
 //! The LSM tree of one partition. Its lock is held only for changes in memory, and never during I/O.
 
 use crate::budget::Budget;
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, Write, as_bytes, as_write};
 use crate::compaction::{Plan, Progress};
 use crate::contents::Contents;
 use crate::journal::{Epoch, Record, Unsynced, head_bytes};
 use crate::keys::{self, Entry, Span};
 use crate::lock;
+use crate::map::PREFETCHED_KEYS_MAX;
 use crate::run::{Piece, Run, Runs};
 use crossbeam_queue::SegQueue;
-use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
-/// A commit loads the places of this many entries into the CPU's cache at once.
-const PREFETCHED_ENTRIES: usize = 16;
 /// Maximum number of deletions that one trim removes from the buffer, which it does under the tree's lock.
 const TRIMMED_KEYS_MAX: usize = 8192;
 
@@ -90,9 +88,14 @@ impl Tree {
         Arc::clone(&lock(&self.state).contents.runs)
     }
 
-    /// Deletes the spans, adds the tree's part of `ingested`, and then writes the entries. Readers see all or nothing.
+    /// Deletes the spans, adds the tree's part of `ingested`, and then applies the writes. Readers see all or nothing.
     #[inline]
-    pub(crate) fn commit(self: &Arc<Tree>, cleared: &[Span], ingested: &Run, entries: &[Entry]) {
+    pub(crate) fn commit<'a>(
+        self: &Arc<Tree>,
+        cleared: &[Span],
+        ingested: &Run,
+        writes: impl IntoIterator<Item = &'a [Write<'a>]>,
+    ) {
         self.change(|state| {
             for span in cleared.iter().filter_map(|span| keys::intersection(span, &self.span)) {
                 state.clear(&span, span == self.span);
@@ -102,9 +105,9 @@ impl Tree {
                 state.add_run(Run::new(ingested.within(&self.span).collect()));
             }
 
-            for chunk in entries.chunks(PREFETCHED_ENTRIES) {
+            for chunk in writes.into_iter().flat_map(|writes| writes.chunks(PREFETCHED_KEYS_MAX)) {
                 state.contents.active.prefetch(chunk);
-                chunk.iter().for_each(|(key, value)| state.write(key, value.as_ref()));
+                chunk.iter().for_each(|write| state.write(*write));
             }
         });
     }
@@ -121,7 +124,7 @@ impl Tree {
 
             let deletions = state.contents.active.scan(span.clone(), Direction::Forward);
             let deletions: Vec<Entry> = deletions.take(TRIMMED_KEYS_MAX).filter(|(_, value)| value.is_none()).collect();
-            deletions.into_iter().for_each(|(key, _)| state.contents.write(&key, None));
+            deletions.iter().for_each(|deletion| state.contents.write(as_write(deletion)));
         });
     }
 
@@ -280,10 +283,12 @@ impl State {
     }
 
     #[inline]
-    fn write(&mut self, key: &Slice, value: Option<&Slice>) {
-        self.may_have_garbage |= value.is_none();
-        self.unsynced.write(key, value.map(Slice::as_slice));
-        self.contents.write(key, value);
+    fn write(&mut self, (key, value): Write<'_>) {
+        let bytes = as_bytes(value);
+
+        self.may_have_garbage |= bytes.is_none();
+        self.unsynced.write(key, bytes);
+        self.contents.write((key, value));
     }
 
     fn clear(&mut self, span: &Span, is_whole_tree: bool) {

@@ -5,7 +5,7 @@
 
 use super::file::{HEADER_BYTES, JournalFile};
 use super::record::{Head, Operation};
-use crate::buffer::Buffer;
+use crate::buffer::{Buffer, as_write};
 use crate::contents::Contents;
 use crate::error::{corrupt, is_corrupt};
 use crate::keys::{self, Span};
@@ -127,7 +127,7 @@ impl<'a> Replay<'a> {
         let mut rest = &body[..];
         while !rest.is_empty() {
             match Operation::take(&mut rest)? {
-                Operation::Write((key, value)) => self.buffer.insert(&key, value.as_ref()),
+                Operation::Write(entry) => self.buffer.insert(as_write(&entry)),
                 Operation::Clear(span) => self.buffer.remove(&span),
             }
         }
@@ -146,9 +146,7 @@ impl<'a> Replay<'a> {
     fn contents(&self, span: &Span, runs: Vec<Run>) -> Contents {
         let mut contents = Contents { runs: Arc::new(runs), ..Contents::default() };
 
-        self.buffer
-            .scan(span.clone(), Direction::Forward)
-            .for_each(|(key, value)| contents.write(&key, value.as_ref()));
+        self.buffer.scan(span.clone(), Direction::Forward).for_each(|entry| contents.write(as_write(&entry)));
         contents
     }
 

@@ -14,6 +14,9 @@ use raftyard_node::service::prefetch;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// Maximum number of keys that one call of [`SharedMap::prefetch`] considers.
+pub(crate) const PREFETCHED_KEYS_MAX: usize = 16;
+
 #[derive(Clone)]
 pub(crate) struct SharedMap<T> {
     root: Arc<Node<T>>,
@@ -49,22 +52,27 @@ impl<T: Clone> SharedMap<T> {
         self.root.floor(key)
     }
 
-    /// Walks to the entries of several keys side by side, so that their cache misses overlap.
+    /// Walks to the entries of some keys side by side, so that their cache misses overlap.
     pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
-        let mut paths: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
+        let mut paths = [(&[][..], &self.root); PREFETCHED_KEYS_MAX];
+        let count = paths.iter_mut().zip(keys).map(|((own, _), key)| *own = key).count();
+        let paths = &mut paths[..count];
 
-        while !paths.is_empty() {
-            paths.retain_mut(|(key, node)| match node {
-                Node::Leaf(entries) => {
-                    entries.prefetch_entry(key);
-                    false
-                }
-                Node::Branch(children) => {
-                    *node = children.object(floor_index(children, key).unwrap_or(0));
+        // All leaves have the same depth.
+        while paths.first().is_some_and(|(_, node)| matches!(***node, Node::Branch(_))) {
+            for (key, node) in &mut *paths {
+                if let Node::Branch(children) = &***node {
+                    *node = children.likely_object(key);
                     prefetch(*node);
-                    true
                 }
-            });
+            }
+            paths.iter().for_each(|(_, node)| prefetch(&***node));
+        }
+
+        for (key, node) in paths {
+            if let Node::Leaf(entries) = &***node {
+                entries.prefetch_entry(key);
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! The sorted entries of one node, packed so that a search has few cache misses.
 
 use raftyard_node::service::prefetch;
+use std::cmp::Ordering;
 use std::ops::Range;
 
 pub(super) const ENTRIES_MAX: usize = 32;
@@ -16,7 +17,7 @@ pub(crate) enum Value<'a, T> {
 }
 
 impl<'a, T: Clone> Value<'a, &T> {
-    pub(super) fn cloned(self) -> Value<'a, T> {
+    pub(crate) fn cloned(self) -> Value<'a, T> {
         match self {
             Value::Nothing => Value::Nothing,
             Value::Inline(bytes) => Value::Inline(bytes),
@@ -25,12 +26,16 @@ impl<'a, T: Clone> Value<'a, &T> {
     }
 }
 
+/// A search reads the fields in their order.
 #[derive(Clone)]
+#[repr(C)]
 pub(super) struct Page<T> {
     count: usize,
     /// All keys have this many first bytes in common.
     prefix_length: usize,
-    /// The eight bytes of each key after that prefix. Most comparisons need nothing else.
+    /// The first eight bytes of one key. A search thus needs no key to compare a short prefix.
+    prefix_head: u64,
+    /// The eight bytes of each key after the prefix. Most comparisons need nothing else.
     heads: [u64; ENTRIES_MAX],
     slots: [Slot; ENTRIES_MAX],
     /// Each key, followed by its inline value. A removed entry stays until the page is packed.
@@ -70,6 +75,7 @@ impl<T> Default for Page<T> {
         Page {
             count: 0,
             prefix_length: 0,
+            prefix_head: 0,
             heads: [0; ENTRIES_MAX],
             slots: [Slot::default(); ENTRIES_MAX],
             bytes: Vec::new(),
@@ -119,19 +125,29 @@ impl<T> Page<T> {
 
         while heads.get(index) == Some(&head) {
             match self.key(index).cmp(key) {
-                std::cmp::Ordering::Equal => return Ok(index),
-                std::cmp::Ordering::Less => index += 1,
-                std::cmp::Ordering::Greater => break,
+                Ordering::Equal => return Ok(index),
+                Ordering::Less => index += 1,
+                Ordering::Greater => break,
             }
         }
 
         // The heads say nothing about a key with another prefix.
-        let prefix = if self.count == 0 { &[] } else { &self.key(0)[..self.prefix_length] };
-        Err(match key.starts_with(prefix) {
-            true => index,
-            false if key < prefix => 0,
-            false => self.count,
+        Err(match self.compare_with_prefix(key) {
+            Ordering::Less => 0,
+            Ordering::Equal => index,
+            Ordering::Greater => self.count,
         })
+    }
+
+    /// Returns the object of the highest key that is not above `key`, or another object. It compares only the heads.
+    #[inline]
+    pub(super) fn likely_object(&self, key: &[u8]) -> &T {
+        let index = match self.compare_with_prefix(key) {
+            Ordering::Less => 0,
+            Ordering::Equal => self.heads_below(head_of(key, self.prefix_length).saturating_add(1)),
+            Ordering::Greater => self.count,
+        };
+        self.object(index.saturating_sub(1))
     }
 
     /// Starts to load the bytes that a search for `key` will probably compare.
@@ -147,6 +163,20 @@ impl<T> Page<T> {
     /// Starts to load some entries, so that the cache misses of a scan overlap.
     pub(super) fn prefetch_entries(&self, indexes: Range<usize>) {
         self.slots[indexes].iter().for_each(|slot| prefetch(&self.bytes[slot.key().start..slot.inline().end]));
+    }
+
+    /// Returns `Equal` if `key` starts with the prefix.
+    #[inline]
+    fn compare_with_prefix(&self, key: &[u8]) -> Ordering {
+        match self.prefix_length {
+            _ if self.count == 0 => Ordering::Equal,
+            0 => Ordering::Equal,
+            length @ 1..=8 if key.len() >= length => {
+                let ignored_bits = 64 - 8 * length;
+                (head_of(key, 0) >> ignored_bits).cmp(&(self.prefix_head >> ignored_bits))
+            }
+            length => key[..length.min(key.len())].cmp(&self.key(0)[..length]),
+        }
     }
 
     /// Unlike a binary search, this loop loads all cache lines at once.
@@ -270,6 +300,7 @@ impl<T: Clone> Page<T> {
     fn update_prefix(&mut self) {
         let Some(last) = self.count.checked_sub(1) else { return };
         let length = self.key(0).iter().zip(self.key(last)).take_while(|(first, last)| first == last).count();
+        self.prefix_head = head_of(self.key(0), 0);
 
         if length != self.prefix_length {
             self.prefix_length = length;

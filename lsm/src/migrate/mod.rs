@@ -10,6 +10,7 @@ mod layout;
 pub(crate) use area::Area;
 pub(crate) use journal::OldJournal;
 
+use crate::buffer::as_write;
 use crate::contents::Contents;
 use crate::directory::entries;
 use crate::error::{classify, corrupt};
@@ -37,7 +38,7 @@ pub(crate) fn open(path: &Path, folder: &Arc<Folder>) -> io::Result<(OldJournal,
     let (journal, writes) = OldJournal::open(path, epoch, layout, tree.get_highest_seqno())?;
 
     let mut all = Contents { runs: Arc::new(runs_of(&tree, journal.layout(), folder)), ..Contents::default() };
-    writes.into_iter().for_each(|(key, value)| all.write(&key, value.as_ref()));
+    writes.into_iter().for_each(|entry| all.write(as_write(&entry)));
 
     let spans = [keys::record_span(), keys::data_span(&Default::default())];
     let trees = spans.map(|span| (span.clone(), Contents::gather(std::slice::from_ref(&all), &span), Unsynced::new(0)));

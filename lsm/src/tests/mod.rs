@@ -72,8 +72,10 @@ fn run(store: &LsmStore, range: &KeyRange, command: impl FnOnce(&mut Transaction
     let engine = &*store.engine;
     let mut changes = Changes::default();
 
-    let view = View::new(engine, &mut changes, range, Rules::Command);
+    let moment = engine.forest.partition(&data_span(range));
+    let view = View::new(&moment, &mut changes, range, Rules::Command);
     command(&mut Transaction { view, log: &mut CommandLog::default() });
+    drop(moment);
     engine.commit(changes).unwrap();
 }
 

@@ -175,7 +175,9 @@ fn a_range_that_is_deleted_during_a_flush_or_a_compaction_stays_deleted() {
         writer.finish().unwrap().remove(0)
     };
     let entries = |numbers: Range<u32>| numbers.map(|number| (data_key(&key(number)), Some("value".into())));
-    engine.commit(Changes { writes: entries(0..30).collect(), ..Changes::default() }).unwrap();
+    let mut changes = Changes::default();
+    (0..30).for_each(|number| changes.writes.push(&key(number), Some(b"value")));
+    engine.commit(changes).unwrap();
 
     tree.begin_flush().unwrap();
     cut(0..10).unwrap();

@@ -36,7 +36,7 @@ fn a_terabyte_opens_and_chooses_compactions() {
                     Some(MODEL_TABLE_BYTES),
                 ))
             });
-            engine.forest.trees(&span)[0].commit(&[], &Run::new(pieces.collect()), &[]);
+            engine.forest.trees(&span)[0].commit(&[], &Run::new(pieces.collect()), []);
         }
     }
     engine.sync().unwrap();
