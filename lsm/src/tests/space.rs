@@ -111,6 +111,9 @@ fn many_range_deletions_leave_few_pieces() {
 #[test]
 fn a_split_and_a_merge_write_no_table_and_small_partitions_share_tables() {
     let (directory, store) = new_store();
+    // The collector would join the many pieces of the merged partition.
+    store.engine.stop();
+
     for number in 0..500 {
         run(&store, &range(number..number + 1), |transaction| transaction.put(key(number), "value").unwrap());
     }
