@@ -1,9 +1,10 @@
-//! The threads that flush, compact, sync, collect garbage and delete tables.
+//! The threads that flush, compact, sync, collect garbage, delete tables and release memory.
 
 use crate::collector::collect;
 use crate::compaction::compact_if_needed;
 use crate::engine::Engine;
 use crate::flush::{flush_all, flush_if_needed};
+use crate::heap::release_after_growth;
 use std::io;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle, Thread};
@@ -42,6 +43,7 @@ impl Background {
 
         background.spawn("lsm-delete", 1, |engine| repeat(engine, "clean", IDLE_INTERVAL, delete_table))?;
         background.spawn("lsm-collect", 1, collect_at_intervals)?;
+        background.spawn("lsm-heap", 1, release_after_growth)?;
         Ok(background)
     }
 

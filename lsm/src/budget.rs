@@ -104,6 +104,10 @@ impl Budget {
         self.runs_max.store(runs, Ordering::Relaxed);
     }
 
+    pub(crate) const fn buffer_bytes_max(&self) -> u64 {
+        self.buffer_bytes_max
+    }
+
     pub(crate) fn buffered_bytes(&self) -> u64 {
         self.buffered_bytes.load(Ordering::Relaxed)
     }

@@ -158,6 +158,10 @@ impl Forest {
         }
     }
 
+    pub(crate) fn commit_count(&self) -> u64 {
+        self.next_commit.load(Ordering::Relaxed)
+    }
+
     /// Returns the changes of all commits since the last call, and the bytes that those commits have counted.
     pub(crate) fn take_unsynced(&self, epoch: Epoch) -> (Vec<Record>, u64) {
         let mut retired = lock(&self.retired);

@@ -38,6 +38,7 @@ mod error;
 mod estimate;
 mod flush;
 mod forest;
+mod heap;
 mod journal;
 mod keys;
 mod map;

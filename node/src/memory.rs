@@ -1,4 +1,4 @@
-//! Finds out how much memory the process may use.
+//! Finds out how much memory the process uses, and how much it may use.
 
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
@@ -13,6 +13,12 @@ pub fn available_memory() -> Option<u64> {
         .into_iter()
         .flatten()
         .min()
+}
+
+/// The resident size of the process's heap and stacks.
+#[must_use]
+pub fn resident_memory() -> Option<u64> {
+    field_bytes(&std::fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
 }
 
 /// The address space that cannot hold data, such as code and reserved ranges.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 pub use crate::addresses::{Lookup, NameCache, is_local};
 pub use crate::delivery::blocking::{block_on, block_until};
-pub use crate::memory::available_memory;
+pub use crate::memory::{available_memory, resident_memory};
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials, PLACEHOLDER_IDS};
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
@@ -26,6 +26,7 @@ pub use raftyard_runtime::founding::Presence;
 pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
 pub use raftyard_runtime::sync;
 pub use raftyard_runtime::wire::Refusal;
+pub use raftyard_storage::heap::release_free_memory;
 pub use raftyard_storage::prefetch::prefetch;
 
 /// Warns if the limit of open files is too low for a running node with this many peers.

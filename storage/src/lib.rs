@@ -11,6 +11,7 @@ mod atomic_file;
 pub mod checksum;
 pub mod device;
 pub mod format;
+pub mod heap;
 pub mod incarnations;
 pub mod io;
 pub mod manifest;

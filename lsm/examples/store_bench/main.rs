@@ -29,9 +29,6 @@ const FREEING_TIMEOUT: Duration = Duration::from_secs(60);
 const PARTITION: &str = "p";
 const NEIGHBOUR: &str = "q";
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 #[derive(Parser)]
 #[command(about = "Measures the ready-made store")]
 struct Arguments {

@@ -184,13 +184,13 @@ fn key(number: u64) -> Bytes {
     xxh3_128(&number.to_le_bytes()).to_be_bytes().to_vec().into()
 }
 
-/// Returns the number of statuses in which the node was down or had any condition.
+/// Returns the number of statuses in which the node was down or had a fault. A busy node has none.
 fn count_verdicts(cluster: &Cluster, is_done: &AtomicBool) -> usize {
     let mut count = 0;
 
     while !is_done.load(Ordering::Relaxed) {
         let verdict = match cluster.status().wait().map(|mut status| status.nodes.remove(0)) {
-            Ok(node) if !node.is_down && node.condition == NodeCondition::default() => None,
+            Ok(node) if !node.is_down && (node.condition == NodeCondition::Healthy || node.condition.is_busy()) => None,
             Ok(node) => Some(format!("{:?} {}", node.condition, node.problem.unwrap_or_default())),
             Err(error) => Some(error.to_string()),
         };
