@@ -1,7 +1,7 @@
 //! The latest writes of a tree, in memory. A buffer has one entry per key.
 
 use crate::keys::{self, Entry, Span};
-use crate::map::{INLINE_BYTES_MAX, SharedMap, Value};
+use crate::map::{Cursor, INLINE_BYTES_MAX, SharedMap, Value};
 use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 
@@ -18,6 +18,11 @@ pub(crate) fn as_write((key, value): &Entry) -> Write<'_> {
         Some(value) => Value::Object(value),
     };
     (key, value)
+}
+
+#[inline]
+pub(crate) fn to_entry((key, value): Write<'_>) -> Entry {
+    (Slice::new(key), to_slice(value))
 }
 
 /// Returns the memory that an entry needs in a buffer.
@@ -53,8 +58,12 @@ impl Buffer {
     }
 
     pub(crate) fn scan(&self, span: Span, direction: Direction) -> impl Iterator<Item = Entry> + use<> {
-        let mut cursor = self.entries.scan(span, direction);
-        std::iter::from_fn(move || cursor.next_with(|key, value| (Slice::new(key), to_slice(value))))
+        let mut cursor = self.cursor(span, direction);
+        std::iter::from_fn(move || cursor.advance().then(|| to_entry(cursor.entry())))
+    }
+
+    pub(crate) fn cursor(&self, span: Span, direction: Direction) -> Cursor<Slice> {
+        self.entries.scan(span, direction)
     }
 
     pub(crate) fn for_each(&self, span: &Span, mut visit: impl FnMut(&[u8], Option<&[u8]>)) {

@@ -1,13 +1,14 @@
 //! The uncommitted changes of a batch, and the reads that see them.
 
-use crate::buffer::to_slice;
+use crate::buffer::{as_bytes, to_slice};
 use crate::journal::operation_bytes;
 use crate::keys::{self, Entry, Span};
-use crate::moment::{Moment, Pair};
+use crate::moment::Moment;
 use crate::run::Run;
 use crate::writes::Writes;
 use lsm_tree::Slice;
 use raftyard_cluster::{Direction, RecordChange};
+use raftyard_node::Bytes;
 use std::cmp::Ordering;
 use std::io;
 
@@ -43,37 +44,51 @@ impl Changes {
         }
     }
 
+    /// Returns the pairs without their tags. The caller must stop at the first error.
     pub(crate) fn scan(
         &self,
         moment: &Moment,
         span: Span,
         direction: Direction,
-    ) -> impl Iterator<Item = io::Result<Pair>> + use<'_> {
+    ) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> + use<'_> {
         let visible = self.cleared.iter().fold(vec![span.clone()], |parts, cleared| keys::without(&parts, cleared));
-        let mut committed = moment.scan(&visible, direction).peekable();
+        let mut committed = moment.scan(&visible, direction);
         let mut written = self.writes.scan(span, direction).peekable();
+        // Whether `committed` is at a pair whose turn has not come.
+        let mut is_waiting = false;
 
         std::iter::from_fn(move || {
             loop {
-                let Some((new, _)) = written.peek() else { return committed.next() };
-                let order = match committed.peek() {
-                    Some(Ok((old, _))) if direction == Direction::Forward => keys::compare(old, new),
-                    Some(Ok((old, _))) => keys::compare(new, old),
-                    Some(Err(_)) => Ordering::Less,
-                    None => Ordering::Greater,
+                if !is_waiting {
+                    match committed.advance() {
+                        Ok(has_pair) => is_waiting = has_pair,
+                        Err(error) => return Some(Err(error)),
+                    }
+                }
+
+                let order = match written.peek() {
+                    _ if !is_waiting => Ordering::Greater,
+                    None => Ordering::Less,
+                    Some((new, _)) if direction == Direction::Forward => keys::compare(committed.pair().0, new),
+                    Some((new, _)) => keys::compare(new, committed.pair().0),
                 };
 
-                match order {
-                    Ordering::Less => return committed.next(),
-                    Ordering::Equal => drop(committed.next()),
-                    Ordering::Greater => {}
+                is_waiting &= order.is_gt();
+                if order.is_lt() {
+                    let (key, value) = committed.pair();
+                    return Some(Ok(copy_pair(key, value)));
                 }
 
                 let (key, value) = written.next()?;
-                if let Some(value) = to_slice(value) {
-                    return Some(Ok((Slice::new(key), value)));
+                if let Some(value) = as_bytes(value) {
+                    return Some(Ok(copy_pair(key, value)));
                 }
             }
         })
     }
+}
+
+#[inline]
+pub(crate) fn copy_pair(key: &[u8], value: &[u8]) -> (Bytes, Bytes) {
+    (Bytes::copy_from_slice(keys::without_tag(key)), Bytes::copy_from_slice(value))
 }

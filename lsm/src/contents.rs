@@ -3,8 +3,8 @@
 use crate::buffer::{Buffer, Write};
 use crate::keys::{self, Span};
 use crate::map::Value;
-use crate::merge::Merge;
-use crate::run::{Entries, Piece, Run, RunScan, Runs};
+use crate::merge::{Layer, Merge};
+use crate::run::{Piece, Run, RunScan, Runs};
 use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::io;
@@ -65,7 +65,7 @@ impl Contents {
     /// Returns the latest entry of each key in `span`, including the deletions.
     pub(crate) fn scan(&self, span: &Span, direction: Direction) -> Merge {
         let buffers = self.buffers().filter(|buffer| !buffer.is_empty());
-        let buffers = buffers.map(|buffer| Box::new(buffer.scan(span.clone(), direction).map(Ok)) as Entries);
+        let buffers = buffers.map(|buffer| Layer::Buffer(buffer.cursor(span.clone(), direction)));
 
         Merge::new(buffers.chain(scan_runs(&self.runs, 0..self.runs.len(), span, direction)), direction)
     }
@@ -99,6 +99,6 @@ pub(crate) fn scan_runs(
     selected: std::ops::Range<usize>,
     span: &Span,
     direction: Direction,
-) -> impl Iterator<Item = Entries> {
-    selected.rev().filter_map(move |run| Some(Box::new(RunScan::new(runs, run, span, direction)?) as Entries))
+) -> impl Iterator<Item = Layer> {
+    selected.rev().filter_map(move |run| Some(Layer::Run(RunScan::new(runs, run, span, direction)?, None)))
 }

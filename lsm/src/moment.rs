@@ -16,8 +16,6 @@ const TRIMMED_KEYS_MIN: usize = 128;
 
 /// A tagged key and its value.
 pub(crate) type Pair = (Slice, Slice);
-/// The engine skips a block that it cannot read, so the caller must stop at the first error.
-pub(crate) type Pairs = std::iter::Flatten<std::vec::IntoIter<TreeScan>>;
 
 /// A consistent view. It keeps only its own buffers and tables alive.
 pub(crate) struct Moment {
@@ -64,10 +62,10 @@ impl Moment {
             }
         }
 
-        if direction == Direction::Backward {
+        if direction == Direction::Forward {
             scans.reverse();
         }
-        scans.into_iter().flatten()
+        Pairs { scans }
     }
 
     pub(crate) fn pairs(&self, span: &Span) -> Pairs {
@@ -75,8 +73,48 @@ impl Moment {
     }
 }
 
-/// Returns the pairs of one tree, and reports to that tree what has made the scan slow.
-pub(crate) struct TreeScan {
+/// A scan. The engine skips a block that it cannot read, so the caller must stop at the first error.
+pub(crate) struct Pairs {
+    /// The last one is running.
+    scans: Vec<TreeScan>,
+}
+
+impl Pairs {
+    /// Moves to the next pair, and returns whether there is one.
+    #[inline]
+    pub(crate) fn advance(&mut self) -> io::Result<bool> {
+        while let Some(scan) = self.scans.last_mut() {
+            if scan.advance()? {
+                return Ok(true);
+            }
+            self.scans.pop();
+        }
+        Ok(false)
+    }
+
+    /// Returns the pair to which the scan has advanced.
+    #[inline]
+    pub(crate) fn pair(&self) -> (&[u8], &[u8]) {
+        let (key, value) = self.scans.last().expect("the scan is at a pair").entries.entry();
+        (key, value.unwrap_or_default())
+    }
+
+    fn take_pair(&mut self) -> Option<Pair> {
+        let (key, value) = self.scans.last_mut()?.entries.take_entry();
+        Some((key, value?))
+    }
+}
+
+impl Iterator for Pairs {
+    type Item = io::Result<Pair>;
+
+    fn next(&mut self) -> Option<io::Result<Pair>> {
+        self.advance().map(|_| self.take_pair()).transpose()
+    }
+}
+
+/// Finds the pairs of one tree, and reports to that tree what has made the scan slow.
+struct TreeScan {
     entries: Merge,
     tree: Arc<Tree>,
     runs: Runs,
@@ -95,40 +133,33 @@ impl TreeScan {
         TreeScan { entries, tree: Arc::clone(tree), runs: Arc::clone(&contents.runs), span, direction }
     }
 
-    /// Returns the next pair after a deleted key.
-    fn skip_deletions(&mut self, first: &Slice) -> io::Result<Option<Pair>> {
+    #[inline]
+    fn advance(&mut self) -> io::Result<bool> {
+        if !self.entries.advance()? {
+            return Ok(false);
+        }
+        if self.entries.entry().1.is_some() { Ok(true) } else { self.skip_deletions() }
+    }
+
+    /// Moves from a deleted key to the next pair, and returns whether there is one.
+    fn skip_deletions(&mut self) -> io::Result<bool> {
+        let first = Slice::new(self.entries.entry().0);
+
         let mut count = 1;
-        let pair = loop {
-            match self.entries.next().transpose()? {
+        let next = loop {
+            match self.entries.advance()?.then(|| self.entries.entry()) {
                 Some((_, None)) => count += 1,
-                Some((key, Some(value))) => break Some((key, value)),
-                None => break None,
+                entry => break entry.map(|(key, _)| key),
             }
         };
 
         if count >= TRIMMED_KEYS_MIN {
-            let next = pair.as_ref().map(|(key, _)| key);
             let deleted = match self.direction {
-                Direction::Forward => Slice::new(first)..Slice::new(next.unwrap_or(&self.span.end)),
-                Direction::Backward => {
-                    next.map_or(self.span.start.clone(), |key| keys::successor(key))..keys::successor(first)
-                }
+                Direction::Forward => first..Slice::new(next.unwrap_or(&self.span.end)),
+                Direction::Backward => next.map_or(self.span.start.clone(), keys::successor)..keys::successor(&first),
             };
             self.tree.trim(&deleted, &self.runs);
         }
-        Ok(pair)
-    }
-}
-
-impl Iterator for TreeScan {
-    type Item = io::Result<Pair>;
-
-    #[inline]
-    fn next(&mut self) -> Option<io::Result<Pair>> {
-        match self.entries.next()? {
-            Ok((key, Some(value))) => Some(Ok((key, value))),
-            Ok((key, None)) => self.skip_deletions(&key).transpose(),
-            Err(error) => Some(Err(error)),
-        }
+        Ok(next.is_some())
     }
 }

@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-/// The entries of one buffer, run or table, in the order of a scan. The caller must stop at the first error.
+/// The entries of one piece, in the order of a scan. The caller must stop at the first error.
 pub(crate) type Entries = Box<dyn Iterator<Item = io::Result<Entry>> + Send>;
 /// The runs of a tree, from the oldest to the newest.
 pub(crate) type Runs = Arc<Vec<Run>>;

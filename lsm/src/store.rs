@@ -1,7 +1,7 @@
 //! Implements `PartitionStore` with the application's functions.
 
 use crate::background::{Background, RETRY_PAUSE};
-use crate::changes::Changes;
+use crate::changes::{Changes, copy_pair};
 use crate::command_log::CommandLog;
 use crate::config::LsmConfig;
 use crate::engine::Engine;
@@ -9,7 +9,7 @@ use crate::error::{is_corrupt, is_local, is_no_space, is_shortage, panic_message
 use crate::estimate;
 use crate::keys::{self, KEY_BYTES_MAX};
 use crate::moment::Moment;
-use crate::transaction::{Rules, Transaction, View, copy_pair};
+use crate::transaction::{Rules, Transaction, View};
 use crate::transfer::{Sink, Source};
 use raftyard_cluster::{
     Direction, KeyRange, PairVisitor, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size,
@@ -112,7 +112,8 @@ impl fmt::Debug for LsmStore {
 
 impl PartitionStore for LsmStore {
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
-        self.engine.forest.records().pairs(&keys::record_span()).map(|pair| pair.map(copy_pair)).collect()
+        let records = self.engine.forest.records().pairs(&keys::record_span());
+        records.map(|pair| pair.map(|(key, value)| copy_pair(&key, &value))).collect()
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
@@ -153,11 +154,11 @@ impl PartitionStore for LsmStore {
 
     fn scan_pairs(&self, range: &KeyRange, direction: Direction, visit: &mut PairVisitor<'_>) -> io::Result<()> {
         let span = keys::data_span(range);
-        let pairs = self.engine.forest.moment(&span).scan(&[span], direction);
+        let mut pairs = self.engine.forest.moment(&span).scan(&[span], direction);
 
-        for pair in pairs {
-            let (key, value) = pair?;
-            if !visit(keys::without_tag(&key), &value) {
+        while pairs.advance()? {
+            let (key, value) = pairs.pair();
+            if !visit(keys::without_tag(key), value) {
                 break;
             }
         }

@@ -54,7 +54,7 @@ impl<'a> View<'a> {
     pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Bytes>> {
         self.check_key(key.as_ref())?;
         let key = keys::data_key(key.as_ref());
-        let value = self.watch(|| self.changes.get(self.moment, &key))?;
+        let value = self.guard(|| self.changes.get(self.moment, &key)).inspect_err(|error| self.note_failure(error))?;
 
         Ok(value.as_deref().map(Bytes::copy_from_slice))
     }
@@ -74,13 +74,17 @@ impl<'a> View<'a> {
 
         let span = self.range.intersection(range).filter(|_| !starts_outside).as_ref().map(keys::data_span);
         let mut pairs = self.guard(|| span.map(|span| self.changes.scan(self.moment, span, direction)));
+        let mut ends_outside = is_left_out || is_right_out;
 
-        let inside = std::iter::from_fn(move || {
-            let pairs = pairs.as_mut().filter(|_| self.failure.get().is_none())?;
-            self.watch(|| pairs.next().transpose()).transpose()
-        });
-        let outside = (is_left_out || is_right_out).then_some(BEYOND_PARTITION).into_iter();
-        inside.map(|pair| pair.map(copy_pair)).chain(outside.map(|message| Err(self.reject(message))))
+        std::iter::from_fn(move || {
+            if let Some(pairs) = pairs.as_mut().filter(|_| self.failure.get().is_none())
+                && let Some(pair) = self.guard(|| pairs.next())
+            {
+                return Some(pair.inspect_err(|error| self.note_failure(error)));
+            }
+
+            std::mem::take(&mut ends_outside).then(|| Err(self.reject(BEYOND_PARTITION)))
+        })
     }
 
     pub(crate) fn new(moment: &'a Moment, changes: &'a mut Changes, range: &'a KeyRange, rules: Rules) -> View<'a> {
@@ -108,10 +112,9 @@ impl<'a> View<'a> {
         (range.start < self.range.start, self.range.end.as_ref().is_some_and(ends_after))
     }
 
-    /// Reads the storage, and remembers a failure.
-    #[inline]
-    fn watch<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        self.guard(read).inspect_err(|error| drop(self.failure.set(duplicate(error))))
+    #[cold]
+    fn note_failure(&self, error: &io::Error) {
+        self.failure.get_or_init(|| duplicate(error));
     }
 
     #[inline]
@@ -225,10 +228,6 @@ impl fmt::Debug for Transaction<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Transaction").field(&self.view).finish()
     }
-}
-
-pub(crate) fn copy_pair((key, value): Pair) -> (Bytes, Bytes) {
-    (Bytes::copy_from_slice(keys::without_tag(&key)), Bytes::copy_from_slice(&value))
 }
 
 /// Adds the deletion of a span to `changes`. This also works if the span is corrupt.

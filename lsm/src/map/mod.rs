@@ -110,7 +110,7 @@ impl<T: Clone> SharedMap<T> {
 
     /// Returns the entries in `span` as they are now.
     pub(crate) fn scan(&self, span: Span, direction: Direction) -> Cursor<T> {
-        let mut cursor = Cursor { path: Vec::new(), span, direction };
+        let mut cursor = Cursor { path: Vec::with_capacity(4), index: 0, span, direction };
         cursor.enter(Arc::clone(&self.root));
         cursor
     }
@@ -216,20 +216,23 @@ impl<T: Clone> Node<T> {
 pub(crate) struct Cursor<T> {
     /// The nodes from the root down, each with the indexes that are still to be visited.
     path: Vec<(Arc<Node<T>>, Range<usize>)>,
+    /// The index of the current entry in the last node.
+    index: usize,
     span: Span,
     direction: Direction,
 }
 
 impl<T> Cursor<T> {
-    /// Passes the next entry to `convert`, and returns the result.
+    /// Moves to the next entry, and returns whether there is one.
     #[inline]
-    pub(crate) fn next_with<R>(&mut self, convert: impl FnOnce(&[u8], Value<'_, &T>) -> R) -> Option<R> {
-        loop {
-            let (node, indexes) = self.path.last_mut()?;
-
+    pub(crate) fn advance(&mut self) -> bool {
+        while let Some((node, indexes)) = self.path.last_mut() {
             match (keys::advance(indexes, self.direction), &**node) {
                 (None, _) => drop(self.path.pop()),
-                (Some(index), Node::Leaf(entries)) => return Some(convert(entries.key(index), entries.value(index))),
+                (Some(index), Node::Leaf(_)) => {
+                    self.index = index;
+                    return true;
+                }
                 (Some(index), Node::Branch(children)) => {
                     keys::advance(&mut indexes.clone(), self.direction)
                         .inspect(|next| prefetch(&**children.object(*next)));
@@ -239,6 +242,16 @@ impl<T> Cursor<T> {
                 }
             }
         }
+        false
+    }
+
+    /// Returns the entry to which the cursor has advanced.
+    #[inline]
+    pub(crate) fn entry(&self) -> (&[u8], Value<'_, &T>) {
+        let Some(Node::Leaf(entries)) = self.path.last().map(|(node, _)| &**node) else {
+            unreachable!("the cursor is at an entry");
+        };
+        (entries.key(self.index), entries.value(self.index))
     }
 
     fn enter(&mut self, node: Arc<Node<T>>) {
@@ -388,7 +401,9 @@ mod tests {
             let expected = model.range(span.clone()).map(|(key, value)| (key.clone(), value.clone()));
             let scan = |direction| {
                 let mut cursor = map.scan(span.clone(), direction);
-                std::iter::from_fn(move || cursor.next_with(|key, value| (Slice::new(key), owned(value))))
+                std::iter::from_fn(move || {
+                    cursor.advance().then(|| (Slice::new(cursor.entry().0), owned(cursor.entry().1)))
+                })
             };
 
             assert!(scan(Direction::Forward).eq(expected.clone()));
