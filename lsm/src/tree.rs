@@ -115,16 +115,16 @@ impl Tree {
     /// Removes `span` from the runs, because a scan has found that all their entries in that span are deleted. The
     /// head of a queue thus stays cheap without a compaction.
     pub(crate) fn trim(self: &Arc<Tree>, span: &Span, scanned: &Runs) {
-        self.change(|state| {
+        self.change_runs(|state| {
             if !Arc::ptr_eq(&state.contents.runs, scanned) {
-                return;
+                return false;
             }
             state.cut_runs(span);
-            self.budget.note_obsolete_tables();
 
             let deletions = state.contents.active.scan(span.clone(), Direction::Forward);
             let deletions: Vec<Entry> = deletions.take(TRIMMED_KEYS_MAX).filter(|(_, value)| value.is_none()).collect();
             deletions.iter().for_each(|deletion| state.contents.write(as_write(deletion)));
+            true
         });
     }
 
@@ -226,22 +226,21 @@ impl Tree {
 
     /// Replaces the input of a step with its result. `plans` has the remaining work, or is `None` after a failure.
     pub(crate) fn end_compaction(self: &Arc<Tree>, result: Option<(Plan, Vec<Arc<Piece>>)>, plans: Option<Vec<Plan>>) {
-        self.change(|state| {
+        self.change_runs(|state| {
             let holes = state.compaction_holes.take().expect("a compaction is running");
             if state.is_retired {
-                return;
+                return false;
             }
             state.may_have_garbage |= plans.is_none();
             state.progress.end_step(plans);
 
-            if let Some((step, pieces)) = result {
-                let (oldest, newer) = Arc::make_mut(&mut state.contents.runs)[step.runs].split_at_mut(1);
-                oldest[0].replace(&step.span, without_holes(pieces, &holes).pieces());
-                newer.iter_mut().for_each(|run| run.replace(&step.span, &[]));
+            let Some((step, pieces)) = result else { return false };
+            let (oldest, newer) = Arc::make_mut(&mut state.contents.runs)[step.runs].split_at_mut(1);
+            oldest[0].replace(&step.span, without_holes(pieces, &holes).pieces());
+            newer.iter_mut().for_each(|run| run.replace(&step.span, &[]));
 
-                state.note_new_runs();
-                self.budget.note_obsolete_tables();
-            }
+            state.note_new_runs();
+            true
         });
     }
 
@@ -258,6 +257,13 @@ impl Tree {
     pub(crate) fn take_garbage_hint(&self) -> bool {
         let mut state = lock(&self.state);
         !state.progress.is_pending() && std::mem::take(&mut state.may_have_garbage)
+    }
+
+    /// `change` returns whether it has removed pieces. The sync that releases their tables must find the tree listed.
+    fn change_runs(self: &Arc<Tree>, change: impl FnOnce(&mut State) -> bool) {
+        if self.change(change) {
+            self.budget.note_obsolete_tables();
+        }
     }
 
     #[inline]

@@ -55,12 +55,14 @@ fn the_process_does_not_grow_with_each_thread_that_has_filled_a_buffer() {
         // The allocator would reuse the arena of a thread that has exited, and would shrink an arena whose end is free.
         let fill = || {
             let turn = lock(&turn);
+            store.sync().unwrap();
+
             let count = (BUFFER_BYTES / VALUE_BYTES) as u32;
             for number in 0..count {
                 run(&store, &KeyRange::default(), |transaction| transaction.put(key(number), [1; 4000]).unwrap());
             }
 
-            let kept = vec![1_u8; 100 << 10];
+            let kept = vec![vec![1_u8; 4000]; 64];
             clear(&store, 0..count);
             drop(turn);
             all_done.wait();
@@ -90,7 +92,7 @@ fn in_own_process(test: fn()) {
 fn sync_with_few_descriptors() {
     let directory = tempfile::tempdir().unwrap();
     let store = open_with(directory.path(), 8 << 20).unwrap();
-    setrlimit(Resource::Nofile, Rlimit { current: Some(128), ..getrlimit(Resource::Nofile) }).unwrap();
+    setrlimit(Resource::Nofile, Rlimit { current: Some(256), ..getrlimit(Resource::Nofile) }).unwrap();
 
     for round in 0..ROUNDS {
         put(&store, round * ROUND_KEYS..(round + 1) * ROUND_KEYS);

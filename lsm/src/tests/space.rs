@@ -134,13 +134,16 @@ fn ascending_keys_are_written_once() {
     let (directory, store) = new_store();
     let mut flushed = std::collections::BTreeSet::new();
 
-    for start in (0..400).step_by(50) {
-        put(&store, start..start + 50);
-        flush(&store);
-        flushed.extend(table_files(&directory));
+    // A fifth run would join a late merge of the first four, and the last three runs alone are not merged.
+    for half in [0..200, 200..400] {
+        for start in half.step_by(50) {
+            put(&store, start..start + 50);
+            flush(&store);
+            flushed.extend(table_files(&directory));
+        }
+        wait_until("the runs are merged", || runs(&store, &KeyRange::default()).len() < 4);
     }
 
-    wait_until("the runs are merged", || runs(&store, &KeyRange::default()).len() < 4);
     assert_eq!(flushed.len(), 8);
     assert_eq!(flushed, table_files(&directory).into_iter().collect());
 }
@@ -186,6 +189,9 @@ fn frequent_scans_get_a_single_run() {
 #[test]
 fn an_estimate_excludes_overwritten_and_deleted_data() {
     let (_directory, store) = new_store();
+    // The collector would remove the garbage that the estimate must exclude.
+    store.engine.stop();
+
     let check = |count: u32| {
         let size = store.measure(&range(0..600)).unwrap();
         let truth = u64::from(count) * VALUE_BYTES;
