@@ -10,6 +10,7 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -18,6 +19,7 @@ const MANY_PARTITIONS: u64 = 10_000;
 /// A bulk load prints its figures for this many periods.
 const PERIODS: u64 = 10;
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
+const MEMORY_INTERVAL: Duration = Duration::from_millis(50);
 const SETTLING_TIMEOUT: Duration = Duration::from_secs(1800);
 const MIB: f64 = (1 << 20) as f64;
 
@@ -25,13 +27,15 @@ const MIB: f64 = (1 << 20) as f64;
 pub(crate) fn bulk(root: &Path, pairs: u64) -> Result<()> {
     let cluster = start_alone(root, open(root)?, PARTITIONS)?;
     let is_done = AtomicBool::new(false);
+    let (sampler, samples) = mpsc::channel();
 
     let (periods, verdicts) = std::thread::scope(|scope| {
         let watcher = scope.spawn(|| count_verdicts(&cluster, &is_done));
+        scope.spawn(|| sample_memory(&sampler, &is_done));
 
         let periods = (0..PERIODS).map(|period| {
             let load = write(&cluster, pairs * period / PERIODS..pairs * (period + 1) / PERIODS, 1024)?;
-            let memory_mib = process_figure("self/status", "VmRSS:")? / 1024.0;
+            let memory_mib = median(samples.try_iter().collect())?;
 
             let gib = (pairs * (period + 1) / PERIODS * PAIR_BYTES) as f64 / MIB / 1024.0;
             eprintln!("{gib:.1} GiB: {:.0} per second, {:.0?} at most, {memory_mib:.0} MiB", load.rate, load.longest);
@@ -200,6 +204,21 @@ fn count_verdicts(cluster: &Cluster, is_done: &AtomicBool) -> usize {
         std::thread::sleep(STATUS_INTERVAL);
     }
     count
+}
+
+/// Sends the resident size in MiB at intervals. It varies from second to second, so one sample would say little.
+fn sample_memory(samples: &mpsc::Sender<f64>, is_done: &AtomicBool) {
+    while !is_done.load(Ordering::Relaxed)
+        && let Ok(kib) = process_figure("self/status", "VmRSS:")
+        && samples.send(kib / 1024.0).is_ok()
+    {
+        std::thread::sleep(MEMORY_INTERVAL);
+    }
+}
+
+fn median(mut samples: Vec<f64>) -> Result<f64> {
+    samples.sort_by(f64::total_cmp);
+    Ok(*samples.get(samples.len() / 2).ok_or("a period was too short for a sample; raise --mib")?)
 }
 
 fn wait_for_status(cluster: &Cluster, is_reached: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
