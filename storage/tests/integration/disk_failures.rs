@@ -243,12 +243,16 @@ fn full_disk_is_garbage_collected_using_the_reserve() {
                 }
                 model.record(&mut wal, step);
             }
-            settle(&mut wal, &mut disk);
+            // The log may recover before it has settled.
+            wal.submit();
+            while let Some((id, op)) = wal.poll_io() {
+                wal.handle_io(id, disk.execute(op));
+                full += u64::from(wal.is_full());
+                wal.submit();
+            }
             assert_eq!(wal.failure(), None, "{segments} segments");
             assert!(disk.used() <= capacity);
-            let now = wal.is_full();
-            full += u64::from(now);
-            again += u64::from(full > 0 && !now);
+            again += u64::from(full > 0 && !wal.is_full());
         }
         println!("{segments} segments: full {full} times, not full {again} times after that");
         assert!(full > 0 && again > 0 && wal.is_idle(), "{segments}: {full} {again}");

@@ -199,6 +199,10 @@ impl GarbageCollection {
         let Conditions { space, files, checkpoints, active_segment, .. } = *conditions;
         let index = recorder.index();
         let oldest = self.newest_rewritten().map_or(files.oldest(), |newest| files.after(newest)).ok_or(Next::Wait)?;
+        if oldest == active_segment && self.newest_rewritten().is_none() {
+            // Every older segment has been freed, so no remainder may keep the next round from starting.
+            (self.round, self.left) = (None, 0);
+        }
         let file = files.get(oldest).filter(|_| oldest != active_segment).ok_or(Next::Wait)?;
         let (all, live) = (files.bytes_from(oldest), index.live_bytes(oldest));
         let too_long = all > log_bytes_wanted(index, space.config);
