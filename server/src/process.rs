@@ -30,6 +30,8 @@ const LOG_TARGET: &str = "raftyard::serve::process";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Open files of each core's executor and port.
 const DESCRIPTORS_PER_CORE: u64 = 16;
+/// The size of the applied entries that all groups of a core retain, unless the operator has raised `retain_bytes`.
+const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
 
 struct Process<'a> {
     args: &'a ServeArgs,
@@ -181,7 +183,8 @@ impl Process<'_> {
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
         let boundary = Arc::clone(&self.membership.boundary);
         let machines = move |group| Machine::of_group(group, Some(of_groups.of(group)), Some(Arc::clone(&boundary)));
-        let mut node = Arc::new(NodeBuilder::from_settings(config, node_options).open(machines)?);
+        let builder = NodeBuilder::from_settings(config, node_options).with_default_retention(RETAIN_BYTES_PER_CORE);
+        let mut node = Arc::new(builder.open(machines)?);
         let served = allow_clients(&self.options, descriptors).and_then(|()| self.serve(&node, &clocks));
         self.admin.detach();
         self.membership.detach(self.closing_phase());

@@ -250,6 +250,17 @@ impl From<IoError> for std::io::Error {
 /// The outcome of an operation.
 pub type IoResult = Result<IoOutput, IoError>;
 
+/// A measurement of the volume that holds a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// The size of the volume in bytes.
+    pub bytes: u64,
+    /// The free space in bytes.
+    pub free_bytes: u64,
+    /// The number of the node's logs that are on this volume.
+    pub logs: u16,
+}
+
 /// A device that executes one operation at a time and blocks until it completes. Startup, tools and tests use it. A
 /// running core never blocks, and passes its operations to a driver instead.
 pub trait Disk {

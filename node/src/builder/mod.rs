@@ -51,9 +51,6 @@ pub struct NodeBuilder {
     /// The peers that have host names. The settings have only placeholders for them.
     peer_names: BTreeMap<NodeId, HostPort>,
     group_options: Option<AdjustOptions>,
-    /// Whether the program chose these limits. If it did not, they follow `segment_bytes`.
-    has_batch_bytes_max: bool,
-    has_entry_bytes_max: bool,
     /// Replaces the disk and the network if the builder comes from a `TestCluster`.
     simulation: Option<Simulation>,
 }
@@ -207,11 +204,8 @@ impl NodeBuilder {
     /// assert!(builder.config().leases);
     /// ```
     pub fn from_settings(config: NodeConfig, options: NodeOptions) -> NodeBuilder {
-        let defaults = NodeConfig::default();
         NodeBuilder {
-            has_batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
-            has_entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
-            settings: NodeSettings { config, options },
+            settings: NodeSettings::new(config, options),
             peer_names: BTreeMap::new(),
             group_options: None,
             simulation: None,
@@ -246,12 +240,18 @@ impl NodeBuilder {
     pub fn with_default_retention(mut self, bytes_per_core: u64) -> NodeBuilder {
         if !self.settings.has_explicit_retention() {
             self.settings.options.retain_bytes_per_core = Some(bytes_per_core);
+            self.settings.has_default_budget = true;
         }
         self
     }
 
     pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {
         NodeBuilder::from_settings(NodeConfig { node, data_dir, ..NodeConfig::default() }, NodeOptions::default())
+    }
+
+    #[cfg(test)]
+    pub(crate) fn settings(&self) -> &NodeSettings {
+        &self.settings
     }
 
     pub(crate) fn simulated(self, simulation: Simulation) -> NodeBuilder {

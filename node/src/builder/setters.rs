@@ -311,6 +311,7 @@ settings! {
 /// # Sizes and directories of the write-ahead log
 impl NodeBuilder {
     /// Sets the size of each segment file. It must be a multiple of 4096, from 256 KiB to 1 GiB. Default: 64 MiB.
+    /// Without this call, a volume with less than 6 GiB per core gets shorter segments.
     ///
     /// A segment must hold a full batch plus the largest command. Unless you set them yourself,
     /// [`batch_bytes_max`](NodeBuilder::batch_bytes_max) and [`entry_bytes_max`](NodeBuilder::entry_bytes_max) are
@@ -319,10 +320,11 @@ impl NodeBuilder {
         // If `bytes` is too small, the error must name this setting and not one of the lowered limits.
         let fitted = NodeConfig::default().with_segment_bytes(bytes.max(WalConfig::SEGMENT_BYTES_MIN));
         self.settings.config.segment_bytes = bytes;
-        if !self.has_batch_bytes_max {
+        self.settings.chosen.segment_bytes = true;
+        if !self.settings.chosen.batch_bytes_max {
             self.settings.config.batch_bytes_max = fitted.batch_bytes_max;
         }
-        if !self.has_entry_bytes_max {
+        if !self.settings.chosen.entry_bytes_max {
             self.settings.config.entry_bytes_max = fitted.entry_bytes_max;
         }
         self
@@ -331,7 +333,7 @@ impl NodeBuilder {
     /// Sets the size at which the log stops adding records to a batch. Default: 1 MiB.
     pub fn batch_bytes_max(mut self, bytes: usize) -> NodeBuilder {
         self.settings.config.batch_bytes_max = bytes;
-        self.has_batch_bytes_max = true;
+        self.settings.chosen.batch_bytes_max = true;
         self
     }
 
@@ -340,7 +342,7 @@ impl NodeBuilder {
     /// See [`NodeConfig::entry_bytes_max`] for details.
     pub fn entry_bytes_max(mut self, bytes: usize) -> NodeBuilder {
         self.settings.config.entry_bytes_max = bytes;
-        self.has_entry_bytes_max = true;
+        self.settings.chosen.entry_bytes_max = true;
         self
     }
 

@@ -76,7 +76,8 @@ pub struct NodeConfig {
     /// Size of each segment file of the write-ahead log. It must be a multiple of 4096, from 256 KiB to 1 GiB. Nodes
     /// may use different sizes. A segment must have space for a full batch (`batch_bytes_max`) plus the largest command
     /// (`entry_bytes_max`). [`with_segment_bytes`](NodeConfig::with_segment_bytes) sets the segment size and lowers
-    /// those two settings to fit. Default: 64 MiB.
+    /// those two settings to fit. Default: 64 MiB. If this field keeps its default, a volume with less than 6 GiB per
+    /// core gets shorter segments, without a lower limit for commands.
     pub segment_bytes: u64,
     /// The size at which the write-ahead log stops adding records to a batch. Default: 1 MiB.
     pub batch_bytes_max: usize,

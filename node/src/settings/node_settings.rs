@@ -16,9 +16,32 @@ const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
 pub(crate) struct NodeSettings {
     pub(crate) config: NodeConfig,
     pub(crate) options: NodeOptions,
+    pub(crate) chosen: Chosen,
+    /// Whether `retain_bytes_per_core` is the default of a service, and not the choice of the program.
+    pub(crate) has_default_budget: bool,
+}
+
+/// Which sizes the program has chosen. The other sizes follow the chosen sizes and the volume.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Chosen {
+    pub(crate) segment_bytes: bool,
+    pub(crate) batch_bytes_max: bool,
+    pub(crate) entry_bytes_max: bool,
 }
 
 impl NodeSettings {
+    /// A size counts as chosen if it differs from its default.
+    pub(crate) fn new(config: NodeConfig, options: NodeOptions) -> NodeSettings {
+        let defaults = NodeConfig::default();
+        let chosen = Chosen {
+            segment_bytes: config.segment_bytes != defaults.segment_bytes,
+            batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
+            entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
+        };
+
+        NodeSettings { config, options, chosen, has_default_budget: false }
+    }
+
     pub(crate) fn validate(&self) -> Result<(), OpenError> {
         self.config.validate()?;
         self.options.validate()
@@ -32,7 +55,7 @@ impl NodeSettings {
     /// Returns the configuration of the node's cores. The caller adds each core's number and the identity of this startup.
     /// All cores must start from clones of one result, because they share its permits.
     pub(crate) fn core(&self) -> CoreConfig {
-        let NodeSettings { config, options } = self;
+        let NodeSettings { config, options, .. } = self;
         let defaults = CoreConfig::default();
         let replication = Settings {
             append_bytes_max: options.append_bytes_max,
@@ -63,6 +86,7 @@ impl NodeSettings {
             retain_bytes: config.retain_bytes,
             retain_entries: config.retain_entries,
             retain_bytes_per_core: options.retain_bytes_per_core,
+            retention_follows_volume: self.has_default_budget || !self.has_explicit_retention(),
             wal_index_bytes_max: self.wal_index_limit(),
             snapshots_max: config.snapshots_max,
             snapshots_out: Permits::new(options.snapshot_transfers_max),
@@ -137,7 +161,7 @@ mod tests {
             apply_bytes_max: 7,
             ..NodeOptions::default()
         };
-        let core = NodeSettings { config: NodeConfig::default(), options: options.clone() }.core();
+        let core = NodeSettings::new(NodeConfig::default(), options.clone()).core();
         assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
         assert_eq!(core.raft.inflight_bytes_max, core.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
 
@@ -159,7 +183,7 @@ mod tests {
 
     fn index_limit(wal_index_bytes_max: Option<u64>, config: &NodeConfig) -> Option<u64> {
         let options = NodeOptions { wal_index_bytes_max, ..NodeOptions::default() };
-        NodeSettings { config: config.clone(), options }.core().wal_index_bytes_max
+        NodeSettings::new(config.clone(), options).core().wal_index_bytes_max
     }
 
     #[test]

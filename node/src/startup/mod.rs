@@ -3,6 +3,7 @@
 pub(crate) mod error;
 mod io_driver;
 pub(crate) mod preflight;
+mod volumes;
 pub(crate) mod wal_dirs;
 mod wal_stamps;
 
@@ -12,6 +13,7 @@ use crate::settings::node_settings::NodeSettings;
 use crate::startup::error::OpenError;
 use crate::startup::io_driver::Selection;
 use crate::startup::preflight::DataDirLock;
+use crate::startup::volumes::Volumes;
 use crate::startup::wal_dirs::WalDirs;
 use raftyard_runtime::cause::Cause;
 use raftyard_runtime::core::port::CoreId;
@@ -43,7 +45,7 @@ pub(crate) struct Started {
 
 /// Starts a node. The caller must have validated the settings.
 pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFactory>) -> Result<Started, OpenError> {
-    let NodeSettings { config, options } = settings;
+    let NodeSettings { config, options, .. } = settings;
     settings.check_tls()?;
     shutdown::wait_for_background_shutdowns();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
@@ -192,15 +194,16 @@ fn with_logs(
     settings: &NodeSettings,
     change: impl FnOnce(&mut UringDisk, &Plan<'_>) -> Result<Manifest, RedistributeError>,
 ) -> Result<Manifest, OpenError> {
-    let NodeSettings { config, options } = settings;
+    let NodeSettings { config, options, .. } = settings;
     let (path, cores) = (config.data_dir.clone(), config.cores);
     // Use a separate device, so that dropping it closes all files that are opened here.
     let disk = UringDisk::open_with(path.clone(), MANIFEST_RING_ENTRIES, options.io_driver);
     let mut disk = disk.map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let layout = settings.layout();
+    let volumes = Volumes::open(config)?;
     let plan = Plan {
         logs: cores,
-        config: &|wal, initialised| config.wal(CoreId(wal.0), initialised),
+        config: &|wal, initialised| volumes.wal_config(settings, wal, initialised),
         home: &|group| WalId(layout.core_of(group).0),
         seed: random()? as u64,
     };
@@ -224,9 +227,10 @@ fn open_cores(
     cpus: Option<&[usize]>,
     machines: Arc<dyn StateMachineFactory>,
 ) -> Result<bool, OpenError> {
-    let NodeSettings { config, options } = settings;
+    let NodeSettings { config, options, .. } = settings;
     let resolver = &options.resolver.clone().unwrap_or_else(|| Arc::new(config.peers.clone()));
     let shared = CoreConfig { store, boot: *boot, start: starts.last, names: starts.names, ..settings.core() };
+    let mut volumes = Volumes::open(config)?;
 
     for number in 0..config.cores {
         let core = CoreId(number);
@@ -234,7 +238,8 @@ fn open_cores(
         let directory = Directory(Some(Arc::new(move |node| peers.address(node, CoreId(0)).is_some())));
         let core_start = CoreStart {
             config: CoreConfig { core, directory, ..shared.clone() },
-            wal: config.wal(core, initialised),
+            wal: volumes.wal_config(settings, WalId(number), initialised),
+            volume: volumes.take_gauge(core),
             data_dir: config.data_dir.clone(),
             listen: address_of_core(config.listen, core).expect("validated: every core has a port"),
             resolver: Arc::clone(resolver),

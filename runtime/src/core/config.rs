@@ -90,6 +90,8 @@ pub struct CoreConfig {
     /// The approximate total size of the applied entries that all groups of this core retain for lagging peers. `None` means
     /// no limit.
     pub retain_bytes_per_core: Option<u64>,
+    /// Whether the core retains fewer entries if its log would exceed its share of the volume.
+    pub retention_follows_volume: bool,
     /// Maximum size of the log's index in memory. Above half of this size, the core compacts its oldest entries. `None` means
     /// no limit.
     pub wal_index_bytes_max: Option<u64>,
@@ -152,6 +154,7 @@ impl Default for CoreConfig {
             retain_bytes: 16 << 20,
             retain_entries: 100_000,
             retain_bytes_per_core: None,
+            retention_follows_volume: true,
             wal_index_bytes_max: None,
             snapshots_max: 2,
             snapshots_out: Permits::new(usize::MAX),

@@ -8,7 +8,7 @@ use crate::request::{Answer, Request, Unavailable};
 use crate::wire::HeartbeatPart;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
 use raftyard_storage::incarnations::LogMark;
-use raftyard_storage::io::{IoId, IoOp, IoResult};
+use raftyard_storage::io::{IoId, IoOp, IoResult, Volume};
 use std::collections::VecDeque;
 
 /// Data that the cores of one node exchange with every heartbeat. Losing a value has the same effect as losing a heartbeat.
@@ -78,6 +78,8 @@ pub enum Input<'a> {
         /// Its result.
         result: IoResult,
     },
+    /// The driver has measured the volume of the core's log. Without this input, the volume does not limit the log.
+    Volume(Volume),
     /// Request for another core could not be delivered: that core has stopped, or its mailbox is full.
     Undelivered {
         /// The destination core.

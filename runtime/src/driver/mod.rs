@@ -47,7 +47,7 @@ use crate::off_core::OpeningThread;
 use crate::trace::Trace;
 use opening::Opening;
 use raftyard_raft::NodeId;
-use raftyard_storage::device::IoDriver;
+use raftyard_storage::device::{IoDriver, VolumeGauge};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Places, Settled, WalConfig};
 use std::collections::BTreeMap;
@@ -98,6 +98,8 @@ pub struct CoreStart {
     pub config: CoreConfig,
     /// The configuration of its log.
     pub wal: WalConfig,
+    /// Measures the volume of its log. `None` means that the volume does not limit the log.
+    pub volume: Option<VolumeGauge>,
     /// The node's data directory.
     pub data_dir: PathBuf,
     /// The address at which this core listens for peers. With port 0 the system chooses the port.

@@ -15,6 +15,7 @@ use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::request::{Answer, Request};
 use raftyard_raft::Instant;
+use raftyard_storage::device::VolumeGauge;
 use raftyard_storage::io::{IoId, IoOp};
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -29,6 +30,9 @@ pub(super) struct Driver {
     pub(super) core: Core,
     /// The ring that the core sleeps on, which also executes the operations of its log's device.
     pub(super) ring: Ring,
+    /// Measures the volume of the log, and the time from which the next measurement is due.
+    pub(super) volume: Option<VolumeGauge>,
+    pub(super) measure_at: Instant,
     /// Requests from other threads.
     pub(super) mailbox: Arc<Mailbox>,
     /// All cores of the node.

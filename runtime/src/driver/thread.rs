@@ -20,7 +20,7 @@ use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::request::Answer;
-use raftyard_storage::device::UringDisk;
+use raftyard_storage::device::{UringDisk, VolumeGauge};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
 use socket2::Socket;
@@ -114,6 +114,7 @@ struct Parts {
     resolver: Arc<dyn super::Resolver>,
     machines: Arc<dyn StateMachineFactory>,
     connect_timeout: Duration,
+    volume: Option<VolumeGauge>,
     address: SocketAddr,
     wal_depth: usize,
     #[cfg(feature = "executor")]
@@ -189,12 +190,13 @@ impl Read {
         // Until now the device was used synchronously. From now on it shares the core's ring.
         let ring = Ring::new(notifier.as_fd(), disk).map_err(StartError::Ring)?;
         let mailbox = Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, notifier.waker()));
-        let CoreStart { resolver, machines, connect_timeout, .. } = start;
+        let CoreStart { resolver, machines, connect_timeout, volume, .. } = start;
         let start = Parts {
             id,
             resolver,
             machines,
             connect_timeout,
+            volume,
             address: start.listen,
             wal_depth: start.wal.depth,
             #[cfg(feature = "executor")]
@@ -236,6 +238,8 @@ fn serve(
         id: start.id,
         core,
         ring,
+        volume: start.volume,
+        measure_at: clock::now(),
         mailbox: Arc::clone(&mailbox),
         cores,
         links: Links::default(),

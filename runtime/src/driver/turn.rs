@@ -39,6 +39,9 @@ pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 /// Maximum time to sleep, so that the core notices a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
+/// Minimum time between two measurements of the log's volume. The core never wakes up for a measurement.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The time between two turns.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pause {
@@ -116,6 +119,9 @@ impl Driver {
     /// Runs one turn, and returns how long the core may pause after it.
     pub(super) fn turn(&mut self) -> io::Result<Pause> {
         let now = clock::now();
+        if self.measure_at <= now {
+            self.measure_volume(now);
+        }
         self.gather(now);
         let defers_write = self.end_turn(now);
         self.execute_outputs(now)?;
@@ -139,6 +145,14 @@ impl Driver {
         let next = deadlines.into_iter().flatten().min();
         let length = next.map_or(SLEEP_MAX, |next| next.since(now).min(SLEEP_MAX));
         Ok(Pause { from: now, length, holds: held.is_some() })
+    }
+
+    #[cold]
+    fn measure_volume(&mut self, now: Instant) {
+        self.measure_at = now.after(MEASURE_INTERVAL);
+        if let Some(gauge) = &self.volume {
+            self.core.handle(now, Input::Volume(gauge.measure()));
+        }
     }
 
     /// Returns whether the log's next write waits until the core has yielded its CPU.

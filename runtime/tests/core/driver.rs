@@ -38,6 +38,7 @@ fn run(dir: &Path, peers: Vec<NodeId>, resolver: Arc<dyn Resolver>) -> CoreRunni
     let start_core = CoreStart {
         config: CoreConfig { peers, mailbox_max: 16, mailbox_bytes_max: 1 << 20, ..CoreConfig::default() },
         wal: WalConfig::new(WalId(0)).with_segment_bytes(256 << 10),
+        volume: None,
         data_dir: dir.to_owned(),
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         resolver,

@@ -27,9 +27,6 @@ use std::time::{Duration, Instant};
 
 const LOG_TARGET: &str = "raftyard::serve::membership::opening";
 
-/// The size of the applied entries that all groups of a core retain, unless the operator has raised `retain_bytes`.
-const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
-
 /// How long a new member waits for the other members to learn about it.
 const SPREAD_MAX: Duration = Duration::from_secs(5);
 
@@ -180,7 +177,6 @@ impl ServerMembership {
             ..options.node.clone()
         };
         let mut further = NodeOptions::default();
-        further.retain_bytes_per_core = retention_budget(options.node.retain_bytes);
         further.wal_index_bytes_max = options.wal_index_bytes_max;
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.placement_cores = options.placement_cores;
@@ -327,21 +323,5 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
             Ok(())
         }
         checked => checked,
-    }
-}
-
-/// Returns the budget of each core for a given `retain_bytes`.
-fn retention_budget(retain_bytes: u64) -> Option<u64> {
-    (retain_bytes <= NodeConfig::default().retain_bytes).then_some(RETAIN_BYTES_PER_CORE)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_raising_the_retention_of_groups_removes_the_budget_of_a_core() {
-        let budgets = [1, 8 << 20, 16 << 20, 32 << 20].map(retention_budget);
-        assert_eq!(budgets, [Some(256 << 20), Some(256 << 20), Some(256 << 20), None]);
     }
 }

@@ -82,6 +82,11 @@ pub fn check_durable(directory: &Path) -> Result<(), DirectoryError> {
     }
 }
 
+/// Returns whether a filesystem of this `f_type` is known to run on this host, without a server.
+pub(super) fn is_local(kind: u32) -> bool {
+    KNOWN.contains(&kind) || IN_MEMORY.iter().any(|(known, _)| *known == kind)
+}
+
 /// Checks that a directory can hold a log. Runs [`check_durable`], then writes one block with direct I/O.
 ///
 /// # Errors

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 pub(super) struct Status {
     /// The filesystem's magic number.
     pub(super) kind: u32,
+    /// The size in bytes without the space that is reserved for root, or `None` if the filesystem does not report it.
+    pub(super) bytes: Option<u64>,
     /// The free space for an unprivileged process in bytes, or `None` if the filesystem does not report it.
     pub(super) free_bytes: Option<u64>,
 }
@@ -20,8 +22,12 @@ pub(super) fn status(file: &impl AsRawFd) -> io::Result<Status> {
     // SAFETY: the call succeeded, so it filled the structure.
     let status = unsafe { status.assume_init() };
     let block = u64::try_from(status.f_frsize).ok().filter(|_| status.f_blocks > 0);
+    let usable_blocks = status.f_blocks.saturating_sub(status.f_bfree).saturating_add(status.f_bavail);
+    let bytes = block.map(|bytes| usable_blocks.saturating_mul(bytes));
+    let free_bytes = block.map(|bytes| status.f_bavail.saturating_mul(bytes));
+
     // The width and sign of `f_type` depend on the C library, but every magic number has 32 bits.
-    Ok(Status { kind: status.f_type as u32, free_bytes: block.map(|bytes| status.f_bavail.saturating_mul(bytes)) })
+    Ok(Status { kind: status.f_type as u32, bytes, free_bytes })
 }
 
 /// Returns the comma-separated options of the mount that contains a file, or `None` if /proc is unavailable.

@@ -49,7 +49,8 @@ pub(super) struct Conditions<'a> {
     pub(super) space: Space<'a>,
     pub(super) stable: BatchSeq,
     pub(super) is_closing: bool,
-    pub(super) is_disk_full: bool,
+    /// Whether old segments have to be freed soon, because space is lacking.
+    pub(super) is_urgent: bool,
 }
 
 /// A checkpoint in progress.
@@ -159,14 +160,14 @@ impl Checkpoints {
 
     /// Starts a checkpoint if one is due, and adds the next part to the active batch. Returns the number of bytes added.
     pub(super) fn advance(&mut self, recorder: &mut Recorder<'_>, conditions: Conditions<'_>) -> u32 {
-        let Conditions { space, is_closing, is_disk_full, .. } = conditions;
+        let Conditions { space, is_closing, is_urgent, .. } = conditions;
         if self.in_progress.is_none() && self.is_due(is_closing, space.config) {
             (self.wanted, self.written) = (false, 0);
             let (stage, carry) = (Stage::Groups(0), Vec::new());
             self.in_progress =
                 Some(InProgress { number: None, begin: None, stage, carry, did_not_fit: false, bytes: 0 });
         }
-        let may_fill_batch = is_closing || is_disk_full || self.is_exclusive();
+        let may_fill_batch = is_closing || is_urgent || self.is_exclusive();
         let Some(in_progress) = &mut self.in_progress else { return 0 };
         if !may_fill_batch && recorder.batch().is_empty() {
             return 0;

@@ -36,8 +36,8 @@ pub struct WalConfig {
     /// The number of bytes written between the starts of two checkpoints. The interval is longer if checkpoints are
     /// large. Default: 256 MiB.
     pub checkpoint_bytes: u64,
-    /// Old segments are rewritten once the log is larger than twice its live bytes plus this many segments.
-    /// Default: 4.
+    /// Old segments are rewritten once the log is larger than twice its live bytes plus this many segments. A small
+    /// volume lowers the number. Default: 4.
     pub spare_segments: usize,
     /// The number of segment-sized files held in reserve. When the disk is full, garbage collection copies live records
     /// into them. Default: 2.

@@ -36,6 +36,7 @@ mod recovery;
 mod segments;
 mod startup;
 pub mod tools;
+mod volume;
 mod writes;
 
 pub use crate::format::{BatchSeq, StoreId};
@@ -51,3 +52,4 @@ pub use load::Loaded;
 pub use log::{Usage, Wal};
 pub use moves::{Places, Settled};
 pub use recovery::{Damage, Reading, Recovered, RecoveryStats, read};
+pub use volume::{FreeSpace, VolumeLimits, fit_to_volume};

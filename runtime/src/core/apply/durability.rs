@@ -38,14 +38,18 @@ impl DurabilityChecks {
         }
     }
 
+    /// If the log `is_over_budget` for its volume, the checks that are waiting run immediately.
     pub(in crate::core) fn handle_heartbeat(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
         wal: &Wal,
         links: &Links,
+        is_over_budget: bool,
     ) {
-        let (now, interval) = (cx.now, cx.config.heartbeat_interval * RECHECK_AFTER);
+        let now = cx.now;
+        let interval = cx.config.heartbeat_interval * if is_over_budget { 0 } else { RECHECK_AFTER };
+
         for _ in 0..RECHECKED_MAX {
             let Some((_, row)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
             self.listed.remove(&row);

@@ -46,6 +46,7 @@ impl Core {
                 &mut self.host.replicas,
                 &self.host.log.wal,
                 &self.host.links,
+                self.snapshots.exceeds_volume_budget(&self.host.log.wal),
             );
             if self.host.send_heartbeats(now) {
                 self.hand_over_leaderships(now);

@@ -252,6 +252,10 @@ impl Core {
                 self.continue_after_write(now);
                 self.poll_fetched_data();
             }
+            Input::Volume(volume) => {
+                self.host.log.wal.handle_volume(volume);
+                self.snapshots.follow_volume(&self.host.compaction_view());
+            }
             Input::Undelivered { core, mail: request, why } => {
                 self.lifecycle.handle_undelivered(
                     &mut self.host.cx,

@@ -20,7 +20,7 @@ use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::core::transport::outbox::Outbox;
 use crate::request::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
-use raftyard_storage::wal::{BatchSeq, Share, StateChange, Wal};
+use raftyard_storage::wal::{BatchSeq, FreeSpace, Share, StateChange, Wal};
 
 /// Maximum number of groups whose logs are checked or compacted per turn.
 const COMPACTIONS_MAX: u32 = 256;
@@ -47,15 +47,38 @@ impl Snapshots {
         }
     }
 
-    /// Whether a log that is due for compaction has to wait for a peer. A full disk ends the wait for a snapshot
-    /// transfer, which can be repeated.
+    /// Whether a log that is due for compaction has to wait for a peer or, on a witness, for the leader.
     #[cold]
     fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Outbox<'_>, row: Row) -> bool {
         let Some(floor) = self.witness_floor(cx, replicas, row) else {
-            return !wal.is_full() && self.blocks_compaction(cx, replicas, row);
+            return self.waits_for_peer(cx, replicas, wal, row);
         };
         self.ask_for_floor(cx, replicas, links, row);
         floor <= replicas[row].stored.base()
+    }
+
+    /// Whether a log keeps its entries for a peer that catches up. A full disk ends every such wait, because a snapshot
+    /// can be sent again.
+    ///
+    /// Above the volume's budget, the log waits only for a peer that is being sent a snapshot, and only until the
+    /// volume is almost full. A transfer that always lost its entries would never finish under load.
+    fn waits_for_peer(&self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, row: Row) -> bool {
+        let is_affordable = !self.exceeds_volume_budget(wal)
+            || (wal.volume_limits().free_space() != FreeSpace::Critical && self.has_transfer(cx, replicas, row));
+
+        !wal.is_full() && is_affordable && self.blocks_compaction(cx, replicas, row)
+    }
+
+    /// Adapts the retention to the log's latest measurement of its volume.
+    pub(in crate::core) fn follow_volume(&mut self, view: &CompactionView<'_>) {
+        if view.cx.config.retention_follows_volume {
+            self.expiry.follow_volume(view);
+        }
+    }
+
+    /// Whether the log holds more entries than its volume allows.
+    pub(in crate::core) fn exceeds_volume_budget(&self, wal: &Wal) -> bool {
+        self.expiry.exceeds_volume_budget(wal)
     }
 
     /// Compacts logs until the batch is full.
@@ -159,7 +182,7 @@ impl Snapshots {
         at_least: LogIndex,
     ) -> Option<BatchSeq> {
         let full = view.wal.is_full();
-        let keeps = !full && self.blocks_compaction(view.cx, view.replicas, row);
+        let keeps = self.waits_for_peer(view.cx, view.replicas, view.wal, row);
         let replica = &view.replicas[row];
         let retains_all = keeps || replica.is_compacted_manually();
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };

@@ -53,7 +53,7 @@ pub(super) struct GarbageCollection {
     /// The size of the log's internal records in the active batch: rewritten records and checkpoints. They do not add
     /// to the budget, because an idle log would otherwise keep rewriting itself forever.
     internal_bytes: u64,
-    /// While the disk is full, the last segment of the current round and the amount of garbage when the round started.
+    /// While space is lacking, the last segment of the current round and the amount of garbage when the round started.
     round: Option<(u32, u64)>,
     /// The garbage that the last round could not reclaim: overhead between records, and unused space in the active
     /// segment.
@@ -72,7 +72,11 @@ pub(super) struct Conditions<'a> {
     /// The length of the next segment in bytes, or 0 if it is not ready.
     pub(super) next_segment_bytes: u64,
     pub(super) stable: BatchSeq,
+    /// See [`log_bytes_wanted`].
+    pub(super) spare_bytes: u64,
     pub(super) is_disk_full: bool,
+    /// Whether the volume's free space is scarce, and the log exceeds its share.
+    pub(super) must_shrink: bool,
 }
 
 /// The result of [`GarbageCollection::advance`].
@@ -149,7 +153,7 @@ impl GarbageCollection {
         }
         let rewrite = self.rewrite.as_mut().expect("a segment was chosen above");
         let segment = rewrite.segment();
-        let urgent = conditions.is_disk_full && self.round.is_some();
+        let urgent = (conditions.is_disk_full || conditions.must_shrink) && self.round.is_some();
         while rewrite.can_continue() && (urgent || self.budget > 0) {
             if relocation.recorder().index().live_bytes(segment) == 0 {
                 rewrite.skip_rest();
@@ -205,8 +209,9 @@ impl GarbageCollection {
         }
         let file = files.get(oldest).filter(|_| oldest != active_segment).ok_or(Next::Wait)?;
         let (all, live) = (files.bytes_from(oldest), index.live_bytes(oldest));
-        let too_long = all > log_bytes_wanted(index, space.config);
-        let in_round = self.is_in_round(oldest, all.saturating_sub(index.live_bytes_total()), conditions);
+        let too_long = all > log_bytes_wanted(index, conditions.spare_bytes);
+        let lacks_space = conditions.is_disk_full || (conditions.must_shrink && too_long);
+        let in_round = self.is_in_round(oldest, all.saturating_sub(index.live_bytes_total()), lacks_space, conditions);
         // If there is no next segment, a partial rewrite would only use up the remaining space.
         let fits = live < space.internal_bytes_left(recorder.batch()) as u64;
         if !fits || (live > 0 && !too_long && !in_round) {
@@ -222,23 +227,22 @@ impl GarbageCollection {
         Ok(Rewrite::new(oldest, file.bytes))
     }
 
-    /// Returns whether the disk is full and a round is in progress. A round rewrites every segment once and ignores the
+    /// Returns whether space is lacking and a round is in progress. A round rewrites every segment once and ignores the
     /// pace. `garbage` is the number of dead bytes in the segments from `oldest` on.
     ///
     /// A round can only free space if there is at least a segment's worth of garbage. A new round therefore starts only
     /// when the garbage exceeds the remainder of the last round by that much. Otherwise, a full log would rewrite
     /// itself forever.
-    fn is_in_round(&mut self, oldest: u32, garbage: u64, conditions: &Conditions<'_>) -> bool {
-        let (full, active) = (conditions.is_disk_full, conditions.active_segment);
+    fn is_in_round(&mut self, oldest: u32, garbage: u64, lacks_space: bool, conditions: &Conditions<'_>) -> bool {
         let GarbageCollection { round, left, .. } = self;
         if let Some((_, before)) = round.take_if(|(last, _)| *last < oldest) {
             *left = before;
         }
         *left = garbage.min(*left);
-        if full && round.is_none() && garbage >= *left + conditions.space.config.segment_bytes {
-            *round = Some((active, garbage));
+        if lacks_space && round.is_none() && garbage >= *left + conditions.space.config.segment_bytes {
+            *round = Some((conditions.active_segment, garbage));
         }
-        full && round.is_some()
+        lacks_space && round.is_some()
     }
 
     /// Reports the live records that remain in a completely scanned segment as lost.
@@ -286,6 +290,6 @@ impl GarbageCollection {
 ///
 /// Echoes and padding alone make a log of small records half as long again as its live data. Rewriting such a log
 /// gains little, and compaction usually frees its segments soon anyway.
-pub(super) fn log_bytes_wanted(index: &Index, config: &WalConfig) -> u64 {
-    2 * index.live_bytes_total() + config.segment_bytes * config.spare_segments as u64
+pub(super) fn log_bytes_wanted(index: &Index, spare_bytes: u64) -> u64 {
+    2 * index.live_bytes_total() + spare_bytes
 }

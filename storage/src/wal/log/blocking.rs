@@ -16,6 +16,7 @@ use crate::wal::operations::Operations;
 use crate::wal::recovery::{Damage, Recovered};
 use crate::wal::segments::Segments;
 use crate::wal::startup;
+use crate::wal::volume::VolumeLimits;
 use crate::wal::writes::Writes;
 use raftyard_raft::{DiskLoss, GroupId, ReplicaId};
 use std::time::Duration;
@@ -42,6 +43,7 @@ impl Wal {
             files,
             checkpoints,
             gc: GarbageCollection::default(),
+            volume: VolumeLimits::NONE,
             fetches: Fetches::default(),
             io: Operations::new(),
             failure: None,

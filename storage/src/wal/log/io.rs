@@ -5,7 +5,7 @@ use super::{Closing, Wal};
 use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::BatchPlace;
-use crate::io::{FilePath, IoId, IoOp, IoOutput, IoResult};
+use crate::io::{FilePath, IoId, IoOp, IoOutput, IoResult, Volume};
 use crate::wal::batch::{Recorder, Share, padded};
 use crate::wal::checkpoint;
 use crate::wal::error::WalFailure;
@@ -64,6 +64,19 @@ impl Wal {
             self.prepare_next_segment();
         }
         self.writes.write_again(&self.config, &mut self.io);
+    }
+
+    /// Adapts the log to a measurement of its volume. Call it periodically, and then call [`Wal::submit`].
+    pub fn handle_volume(&mut self, volume: Volume) {
+        self.volume = self.volume.after(volume, &self.config);
+        if self.failure.is_some() || self.is_closing() {
+            return;
+        }
+
+        self.remove_surplus_files();
+        if self.volume.needs_reserve_now(volume, &self.config) {
+            self.segments.hasten_reserve(&self.config);
+        }
     }
 
     /// Returns the oldest operation in flight that writes, allocates or removes data. While [`Wal::awaits_room`] is true, this
@@ -303,7 +316,7 @@ impl Wal {
             space: self.space(&self.config),
             stable: self.writes.last_stable(),
             is_closing: self.is_closing(),
-            is_disk_full: self.is_full(),
+            is_urgent: self.is_full() || self.must_shrink(),
         };
         let mut recorder = Recorder::new(&mut self.batch, &mut self.index, self.failure.is_some());
         self.gc.add_internal_bytes(self.checkpoints.advance(&mut recorder, conditions));
@@ -325,7 +338,9 @@ impl Wal {
                 active_segment: self.segments.active().end().0,
                 next_segment_bytes: self.segments.pipeline().ready().map_or(0, |(header, _)| header.segment_bytes),
                 stable: self.writes.last_stable(),
+                spare_bytes: self.volume.spare_bytes(&self.config),
                 is_disk_full: self.is_full(),
+                must_shrink: self.must_shrink(),
             };
             let progress = self.gc.advance(&mut Recorder::new(&mut self.batch, &mut self.index, false), &conditions);
             if let Some(bytes) = progress.extra_segment_bytes {
@@ -356,8 +371,16 @@ impl Wal {
         while let Some(segment) = self.gc.poll_garbage(&self.files, stable) {
             self.index.forget_segment(segment);
             self.fetches.forget_segment(segment);
-            let bytes_wanted = gc::log_bytes_wanted(&self.index, &self.config);
+            let bytes_wanted = gc::log_bytes_wanted(&self.index, self.volume.spare_bytes(&self.config));
             self.files.free_segment(segment, bytes_wanted, &self.config, &mut self.io);
+            self.remove_surplus_files();
+        }
+    }
+
+    /// Removes free files while the log exceeds its share of the volume.
+    fn remove_surplus_files(&mut self) {
+        while self.files.free_count() > self.config.reserve_segments && self.exceeds_volume_limit() {
+            self.files.remove_newest_free(&mut self.io);
         }
     }
 }

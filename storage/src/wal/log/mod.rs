@@ -20,12 +20,13 @@ use crate::wal::checkpoint::Checkpoints;
 use crate::wal::config::WalConfig;
 use crate::wal::error::WalFailure;
 use crate::wal::fetch::Fetches;
-use crate::wal::files::Files;
+use crate::wal::files::{Files, opening_reserve_bytes};
 use crate::wal::gc::GarbageCollection;
 use crate::wal::index::{Index, RecoveredGroup};
 use crate::wal::moves::Places;
 use crate::wal::operations::Operations;
 use crate::wal::segments::Segments;
+use crate::wal::volume::{FreeSpace, VolumeLimits};
 use crate::wal::writes::Writes;
 use raftyard_raft::{Configuration, Entry, GroupId, LogPosition, ReplicaId};
 use std::sync::Arc;
@@ -43,6 +44,7 @@ pub struct Wal {
     files: Files,
     checkpoints: Checkpoints,
     gc: GarbageCollection,
+    volume: VolumeLimits,
     fetches: Fetches,
     io: Operations,
     failure: Option<WalFailure>,
@@ -224,6 +226,25 @@ impl Wal {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.segments.pipeline().ran_out_of_space(&self.config, &self.files) || self.is_confined()
+    }
+
+    /// Returns the limits that follow from the last call of [`Wal::handle_volume`].
+    #[must_use]
+    pub const fn volume_limits(&self) -> VolumeLimits {
+        self.volume
+    }
+
+    /// Returns whether the log has to release space to the other data on its volume, even if it receives no records.
+    #[inline]
+    fn must_shrink(&self) -> bool {
+        self.volume.free_space() != FreeSpace::Ample && self.exceeds_volume_limit()
+    }
+
+    fn exceeds_volume_limit(&self) -> bool {
+        let Usage { segments, free, .. } = self.usage();
+        let (_, next_segment_bytes) = self.segments.pipeline().next_segment();
+
+        segments + free + next_segment_bytes + opening_reserve_bytes(&self.config) > self.volume.file_bytes_max()
     }
 
     /// Returns whether a batch is waiting for disk space.

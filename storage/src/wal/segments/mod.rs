@@ -121,6 +121,11 @@ impl Segments {
         self.pipeline.set_awaited(awaited);
     }
 
+    /// Lets the reserve grow without waiting for batches.
+    pub(super) fn hasten_reserve(&mut self, config: &WalConfig) {
+        self.pipeline.handle_written(config.segment_bytes);
+    }
+
     /// Makes the next segment that is started `bytes` bytes longer than configured.
     pub(super) fn request_extra_bytes(&mut self, bytes: u64) {
         self.extra_bytes = bytes;

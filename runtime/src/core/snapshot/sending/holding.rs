@@ -57,6 +57,12 @@ impl Snapshots {
         replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance.max(gauged))
     }
 
+    /// Whether a peer of a group is about to be sent a snapshot, is being sent one, or has just installed one.
+    pub(in crate::core::snapshot) fn has_transfer(&self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
+        self.prepares_snapshot(cx, replicas, row)
+            || replicas[row].raft.peers().any(|peer| self.sending.serves(row, peer.member.replica))
+    }
+
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
     /// backlog right after the snapshot, which must not compact the log before the transfer has started.
     fn prepares_snapshot(&self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
