@@ -23,6 +23,7 @@ mod ranges;
 mod recovery;
 mod rollbacks;
 mod settling;
+mod shared_volumes;
 mod store;
 mod store_loss;
 mod timing;
@@ -114,6 +115,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "founder lost its adopted data",
     "majority started with empty volumes",
     "old copy of the first node started",
+    "one shared volume full",
+    "all shared volumes full",
     "started from a recovery",
     "recovery rehearsed",
     "recovery used part of a copy",
@@ -172,6 +175,7 @@ pub(crate) struct Partitions {
     /// The volumes of the first node from before the cluster grew.
     old_copy: Option<volumes::Volumes>,
     has_had_wrong_volumes: bool,
+    shared_volumes: Option<shared_volumes::SharedVolumes>,
     /// Only the schedules of [load] have an observer.
     observer: Option<load::Observer>,
     /// The nodes on which the operator has added a learner without asking the catalog.
@@ -261,6 +265,7 @@ impl World {
         world.partitions.store_loss = StoreLoss::choose(seed, story);
         if !has_victim {
             world.choose_storm_speeds(seed);
+            world.partitions.shared_volumes = shared_volumes::SharedVolumes::choose(seed, world.nodes.len());
         }
 
         // After a recovery, the victim might have the only copy of a partition.

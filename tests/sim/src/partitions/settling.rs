@@ -27,6 +27,9 @@ impl World {
         if self.check_lasting_fault(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }
+        if self.check_full_volumes(&status)? {
+            status = self.check_settles()?;
+        }
         if self.check_rollback(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }

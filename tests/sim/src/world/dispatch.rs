@@ -37,6 +37,7 @@ impl World {
             Event::Turn { node, incarnation } if self.is_running(node, incarnation) => self.turn(node)?,
             Event::Tick { node, incarnation } if self.is_running(node, incarnation) => {
                 self.after(TICK, Event::Tick { node, incarnation });
+                self.measure_shared_volume(node);
                 let due = self.nodes[node].core.as_ref().and_then(|core| core.next_deadline());
                 if due.is_some_and(|due| due <= self.nodes[node].local(self.now)) {
                     let core_pause = self.nodes[node].core_pause;
