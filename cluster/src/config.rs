@@ -220,7 +220,8 @@ pub struct ClusterConfig {
     /// [space](crate::PartitionStore::space). Five points above it, the node gives up replicas. Default: 85.
     pub fill_percent_max: u64,
     /// A node hands over its leaders if even small writes keep taking longer than this, or fsyncs eight times as long.
-    /// If its load explains the time, the node is only [busy](crate::NodeCondition::Busy). Default: 250 ms.
+    /// If its load explains the time, the node is only [busy](crate::NodeCondition::Busy), unless its peers keep
+    /// up with that load. Default: 250 ms.
     pub slow_after: Duration,
 }
 

@@ -23,7 +23,8 @@ pub enum NodeCondition {
     /// Nothing is known to be wrong.
     #[default]
     Healthy,
-    /// The store is slow, and its load does not explain that. The node hands over its leaders, and keeps its replicas.
+    /// The node cannot keep up although its peers can, or even its small writes are slow. It hands over its leaders,
+    /// and keeps its replicas, which may fall behind.
     Slow,
     /// The store has rejected the latest snapshots. The node gets no new replicas.
     Full,
@@ -80,6 +81,33 @@ pub(crate) struct Vitals {
     /// It travels as an extension.
     #[serde(skip)]
     pub(crate) progress: Progress,
+    /// It travels as an extension, which release 0.1.5 does not send.
+    #[serde(skip)]
+    pub(crate) pace: Option<Pace>,
+}
+
+/// How well a node and the followers of its groups have kept up during the last few seconds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Pace {
+    /// Whether the store has hardly been idle, and its batches were long enough to delay their writers.
+    pub(crate) is_store_saturated: bool,
+    /// The same for the log.
+    pub(crate) is_log_saturated: bool,
+    /// Whether a long call on a partition or a copy may have delayed the store's batches.
+    pub(crate) was_blocked: bool,
+    /// The mean time that the store has needed for a command.
+    pub(crate) command_time: Option<Duration>,
+    /// The mean time until a batch of the log has been durable.
+    pub(crate) log_time: Option<Duration>,
+    /// The nodes with a following voter that is behind and advances. The reporter covers its store and its peers' logs.
+    pub(crate) behind: BTreeSet<NodeId>,
+    /// By how many entries the lag of each node's following voters has grown.
+    pub(crate) lag_growth: Vec<(NodeId, i64)>,
+    /// The voters of the groups with the most entries that wait for the store, each with the number of those entries.
+    pub(crate) waiting: Vec<(Vec<NodeId>, u64)>,
+    /// Whether the last verdicts have named this node as slow. A new leader of the catalog continues from that.
+    pub(crate) was_judged_slow: bool,
 }
 
 /// The evidence that a node and the followers of its groups advance.

@@ -18,6 +18,7 @@ struct Lag {
     position: LogIndex,
     commit: LogIndex,
     is_voter: bool,
+    is_leader: bool,
 }
 
 /// A replica that is behind.
@@ -40,7 +41,9 @@ impl LagSample {
             for (node, replica, position) in logs.chain([(own, status.replica, status.applied_index)]) {
                 if position < status.commit_index {
                     let is_voter = status.configuration.is_voter(replica);
-                    lags.insert((node, status.group), Lag { position, commit: status.commit_index, is_voter });
+                    let is_leader = node == own && status.role == RoleName::Leader;
+                    let lag = Lag { position, commit: status.commit_index, is_voter, is_leader };
+                    lags.insert((node, status.group), lag);
                 }
             }
         }
@@ -52,6 +55,30 @@ impl LagSample {
             let before = earlier.0.get(&(node, group)).filter(|before| lag.position < before.commit)?;
             Some(Behind { node, group, is_voter: lag.is_voter, has_advanced: lag.position > before.position })
         })
+    }
+
+    /// The node of each voter that is behind, unless that voter leads, and whether the voter has advanced.
+    pub(crate) fn followers_behind(&self, earlier: &LagSample) -> impl Iterator<Item = (NodeId, bool)> {
+        let followers = self.behind(earlier).filter(|own| own.is_voter && !self.0[&(own.node, own.group)].is_leader);
+        followers.map(|own| (own.node, own.has_advanced))
+    }
+
+    /// By how many entries the lag of each node's following voters has grown. A replica counts only if the earlier
+    /// sample has it, because a replica that has just started or received its data has not lost any ground.
+    pub(crate) fn growth(&self, earlier: &LagSample) -> OrderedMap<NodeId, i64> {
+        let mut growth = OrderedMap::<NodeId, i64>::new();
+
+        for (replica, before) in earlier.0.iter().filter(|(_, lag)| lag.is_voter && !lag.is_leader) {
+            let entries = self.0.get(replica).map_or(0, Lag::entries);
+            *growth.entry(replica.0).or_default() += entries - before.entries();
+        }
+        growth
+    }
+}
+
+impl Lag {
+    const fn entries(&self) -> i64 {
+        (self.commit.0 - self.position.0).cast_signed()
     }
 }
 

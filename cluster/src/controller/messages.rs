@@ -20,7 +20,7 @@ use crate::reconcile::Mismatch;
 use crate::recovery::{ReplicaReport, Source};
 use crate::scheduler::Overview;
 use crate::settings::SharedSettings;
-use crate::vitals::{NodeCondition, Space, Verdicts, Vitals};
+use crate::vitals::{NodeCondition, Pace, Space, Verdicts, Vitals};
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
@@ -207,6 +207,13 @@ pub(crate) struct Presence {
 /// The [`CallPadding`] of a call.
 pub(crate) type CallPadding = Padding<Presence>;
 
+/// The tagged fields of a poll.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct PollFields {
+    pace: Option<Pace>,
+}
+
 impl Default for Presence {
     fn default() -> Presence {
         Presence {
@@ -224,13 +231,16 @@ impl Default for Presence {
 impl Presence {
     /// The presence in a poll, followed by the fields that travel as extensions.
     pub(super) fn with_extensions(&self) -> impl Serialize {
-        (self, &self.vitals.progress, self.vitals.remembered.extension())
+        let fields = PollFields { pace: self.vitals.pace.clone() };
+        (self, &self.vitals.progress, self.vitals.remembered.extension(), Tagged(fields))
     }
 
     fn of_poll(poll: &[u8]) -> Option<Presence> {
-        let (_, mut presence, progress, memory): (Message, Presence, _, _) = decode(poll).ok()?;
+        let (_, mut presence, progress, memory, Tagged(fields)): (Message, Presence, _, _, Tagged<PollFields>) =
+            decode(poll).ok()?;
 
         presence.vitals.progress = progress;
+        presence.vitals.pace = fields.pace;
         presence.vitals.remembered.set_extension(memory);
         Some(presence)
     }
@@ -530,6 +540,20 @@ mod tests {
             let greeting = Message::Greeting(Box::default());
             assert!(Message::decode(&encode_extended(&greeting, old.map(|old| (Presence::default(), old)))).is_some());
         }
+    }
+
+    #[test]
+    fn a_poll_of_the_previous_release_has_no_pace() {
+        let pace = Pace { command_time: Some(Duration::from_millis(7)), ..Pace::default() };
+        let sent = Presence { vitals: Vitals { pace: Some(pace), ..Vitals::default() }, ..Presence::default() };
+        let poll = Message::Poll { version: 0, cores: 1, replicas_missing: 0 };
+
+        let current = encode(&(&poll, sent.with_extensions()));
+        let released = encode(&(&poll, &sent, &sent.vitals.progress, sent.vitals.remembered.extension()));
+        let pace_in = |poll: &Bytes| Message::decode(poll).unwrap().1.unwrap().vitals.pace;
+
+        assert!(current.starts_with(&released) && pace_in(&released).is_none());
+        assert_eq!(pace_in(&current).unwrap().command_time, Some(Duration::from_millis(7)));
     }
 
     #[test]

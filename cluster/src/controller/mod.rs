@@ -146,6 +146,7 @@ pub(crate) fn for_cluster(
         ..
     } = prepared;
     let policy_interval = config.policy_interval;
+    let slow_after = config.slow_after;
     let initial_nodes = config.initial_nodes.iter().map(|node| node.id).collect();
 
     // Several parts share these.
@@ -169,7 +170,7 @@ pub(crate) fn for_cluster(
     };
     let bootstrap = Arc::new(Bootstrap::new(&views, &catalog, &addresses, &conflicts, &naming, config, history));
     let discovery = Arc::new(Discovery::new(&views, &catalog, &bootstrap, &addresses, &conflicts, &warnings));
-    let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, policy_interval));
+    let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, policy_interval, slow_after));
     let writer = Arc::new(MetadataWriter::new(&views, setup.label, supported, metadata));
     let mut follower = CatalogFollower::new(&views, &catalog, &addresses, &faults, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&views, &catalog, &addresses, &conflicts);

@@ -1,5 +1,6 @@
 //! Judges the health of the nodes from their reports. This module performs no I/O, and runs on the catalog's leader.
 
+mod pace;
 mod progress;
 
 use crate::catalog::controls::Controls;
@@ -8,6 +9,7 @@ use crate::config::FRESH_FOR;
 use crate::erased::OrderedMap;
 use crate::scheduler::{Host, number_zones};
 use crate::vitals::{EPOCH, Handover, Memory, NodeCondition, Space, Verdicts, Vitals};
+use pace::Stragglers;
 use progress::{Advances, is_degraded};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
@@ -82,6 +84,7 @@ pub(crate) struct Judge {
     /// When each current complaint was first seen.
     complaints: OrderedMap<Complaint, Duration>,
     advances: Advances,
+    stragglers: Stragglers,
     /// The nodes that may have polled this leader or an earlier leader. No other node can have data.
     started: BTreeSet<NodeId>,
     /// Whether the cluster has never had another judge.
@@ -140,6 +143,7 @@ impl Judge {
         self.started.extend(fresh.keys());
 
         self.advances.update(&fresh, self.poll_interval, now);
+        self.stragglers.update(&fresh, &self.advances, is_new, self.poll_interval, now);
         self.collect_complaints(&fresh, evidence);
 
         let memories = || fresh.values().filter(|_| is_new).map(|vitals| &vitals.remembered);
@@ -252,7 +256,8 @@ impl Judge {
     /// The replica of a new partition exists only after a busy store has applied the split and has opened the replica.
     fn may_wait_for_store(&self, node: NodeId, group: GroupId, fresh: &Fresh<'_>, evidence: Evidence<'_>) -> bool {
         let since = self.complaints.get(&Complaint::Awaited(node, group)).copied().unwrap_or(evidence.now);
-        fresh[&node].progress.is_busy && evidence.now < since + evidence.down_after * BUSY_FACTOR
+        let has_backlog = fresh[&node].progress.is_busy || self.stragglers.is_behind(node);
+        has_backlog && evidence.now < since + evidence.down_after * BUSY_FACTOR
     }
 
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, evidence: Evidence<'_>) {
@@ -334,6 +339,9 @@ impl Judge {
             NodeCondition::Slow => (vitals.storage, "its store takes too long to write or to fsync".to_owned()),
             _ if is_degraded(node, fresh) => {
                 (NodeCondition::Slow, "its store is far slower than all others".to_owned())
+            }
+            _ if self.stragglers.is_slow(node) => {
+                (NodeCondition::Slow, "it cannot keep up with writes that the other nodes handle".to_owned())
             }
             _ if !cut.is_empty() => (working, cut_problem),
             _ => (working, String::new()),

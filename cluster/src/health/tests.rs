@@ -1,6 +1,7 @@
 use super::*;
 use crate::catalog::bootstrap;
 use crate::config::{ClusterConfig, NodeSpec};
+use crate::vitals::{Pace, Progress};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 const DOWN_AFTER: Duration = Duration::from_secs(30);
@@ -324,6 +325,81 @@ fn a_saturated_store_is_slow_only_if_all_other_stores_are_far_faster() {
 
     rig.node(2).progress.bytes_per_second = Some(2000);
     assert_eq!(rig.run(1).verdicts.slow, []);
+}
+
+/// Node 5 has a saturated store, and shares its busy partition with nodes 3 and 4. All other nodes are ten times as fast.
+fn with_saturated_store() -> Rig {
+    let mut rig = Rig::new();
+    for id in 1..=5 {
+        rig.node(id).pace = Some(Pace { command_time: Some(Duration::from_millis(1)), ..Pace::default() });
+    }
+
+    saturate(&mut rig, 5);
+    rig
+}
+
+fn saturate(rig: &mut Rig, id: u64) {
+    let waiting = vec![([3, 4, 5].map(NodeId).into(), 100), ([1, 2, id].map(NodeId).into(), 3)];
+    let command_time = Some(Duration::from_millis(10));
+    rig.node(id).pace = Some(Pace { is_store_saturated: true, command_time, waiting, ..Pace::default() });
+}
+
+fn pace(rig: &mut Rig, id: u64) -> &mut Pace {
+    rig.node(id).pace.as_mut().unwrap()
+}
+
+/// Makes a node report that the lag of node 5 has grown.
+fn report_growth(rig: &mut Rig, reporter: u64, entries: i64) {
+    pace(rig, reporter).behind.insert(NodeId(5));
+    pace(rig, reporter).lag_growth = vec![(NodeId(5), entries)];
+}
+
+#[test]
+fn a_node_is_slow_only_if_a_majority_of_its_busy_partitions_does_better() {
+    let loses_ground: Fault = |rig| {
+        *pace(rig, 5) = Pace::default();
+        report_growth(rig, 3, 50);
+    };
+    let shares_hot_spot: Fault = |rig| (3..=4).for_each(|id| saturate(rig, id));
+    let is_as_fast: Fault = |rig| pace(rig, 5).command_time = Some(Duration::from_millis(1));
+    let receives_its_log: Fault = |rig| {
+        report_growth(rig, 5, 900);
+        report_growth(rig, 3, -1000);
+    };
+    let installs: Fault = |rig| pace(rig, 5).was_blocked = true;
+    let has_old_peer: Fault = |rig| rig.node(3).pace = None;
+
+    let slow: [Fault; 2] = [|_| {}, loses_ground];
+    for (number, case) in slow.into_iter().enumerate() {
+        let mut rig = with_saturated_store();
+        case(&mut rig);
+        assert_eq!(rig.run(4).verdicts.slow, [], "case {number}");
+        assert_eq!(rig.run(60).verdicts.slow, [NodeId(5)], "case {number}");
+        assert!(!rig.is_down(5));
+    }
+
+    for (number, case) in [shares_hot_spot, is_as_fast, receives_its_log, installs, has_old_peer].iter().enumerate() {
+        let mut rig = with_saturated_store();
+        case(&mut rig);
+        assert_eq!(rig.run(60).diagnoses[&NodeId(5)].problem, None, "case {number}");
+    }
+}
+
+#[test]
+fn a_node_stays_slow_across_an_election_until_it_has_caught_up() {
+    let mut rig = with_saturated_store();
+    rig.run(6);
+
+    report_growth(&mut rig, 5, -50);
+    rig.node(5).progress.behind.insert(NodeId(5));
+    rig.node(5).progress.advancing.push((NodeId(5), GroupId(7)));
+    pace(&mut rig, 5).was_judged_slow = true;
+    rig.elect();
+    assert!((0..60).all(|_| rig.run(1).verdicts.slow == [NodeId(5)]));
+
+    rig.node(5).progress = Progress::default();
+    assert_eq!(rig.run(9).verdicts.slow, [NodeId(5)]);
+    assert_eq!(rig.run(2).verdicts.slow, []);
 }
 
 #[test]

@@ -49,6 +49,7 @@ pub(crate) use captures::{Digest, Fingerprint, SnapshotHasher};
 pub(crate) use imports::ImportSink;
 pub(crate) use integrity::{DataEpoch, Symptom};
 pub(crate) use metadata::NodeMetadata;
+pub(crate) use monitor::StoreTotals;
 pub(crate) use reads::ShortQuery;
 pub(crate) use records::{Key as RecordKey, Loaded, load as load_records};
 pub(crate) use samples::Samples;

@@ -3,6 +3,7 @@
 mod batches;
 mod timing;
 
+pub(crate) use timing::StoreTotals;
 pub(super) use timing::{BATCH_BYTES_MAX, Work};
 
 use crate::catalog::CATALOG;
@@ -136,6 +137,10 @@ impl Monitor {
             bytes_per_second: timing.bytes_per_second(),
             ..Progress::default()
         }
+    }
+
+    pub(crate) fn totals(&self) -> StoreTotals {
+        self.complete_state().timing.totals(self.now())
     }
 
     /// Returns the store's condition, and its last error unless it is healthy.

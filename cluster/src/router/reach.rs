@@ -21,6 +21,7 @@ pub(crate) struct Reach {
     /// Whether any node is unreachable or disconnected. Every request checks this.
     has_avoided: AtomicBool,
     avoided: Published<Avoided>,
+    is_behind: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -57,6 +58,15 @@ impl Reach {
 
         let avoided = self.avoided.load();
         avoided.disconnected.contains(&node) || avoided.unreachable.contains(&node)
+    }
+
+    /// Whether a query would have to wait for this node's store to apply a backlog. The leader then serves it sooner.
+    pub(super) fn is_behind(&self) -> bool {
+        self.is_behind.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_behind(&self, is_behind: bool) {
+        self.is_behind.store(is_behind, Ordering::Relaxed);
     }
 
     pub(crate) fn unreachable(&self) -> Vec<NodeId> {

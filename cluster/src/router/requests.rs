@@ -178,7 +178,7 @@ impl Router {
     #[inline]
     fn first_target(&self, mode: Option<ReadMode>, key: &[u8]) -> Option<(GroupId, NodeId)> {
         let (group, leader) = self.known_leader(key)?;
-        let is_local = mode == Some(ReadMode::Follower) && self.has_voter(group);
+        let is_local = mode == Some(ReadMode::Follower) && !self.network.reach.is_behind() && self.has_voter(group);
 
         Some((group, if is_local { self.local.node_id() } else { leader }))
     }

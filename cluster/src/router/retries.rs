@@ -295,7 +295,8 @@ impl Attempts<'_> {
     /// Returns the node to try. If that node is unreachable, also returns the peer through which the attempt goes.
     fn choose_node(&self, to: &Destination) -> Option<(NodeId, Option<NodeId>)> {
         let (router, own) = (self.router, to.nodes.iter().position(|node| *node == self.router.local.node_id()));
-        if own.is_some() && !self.needs_leader && self.turn == 0 && router.local.activities().get(to.group).has_data {
+        let prefers_own = !self.needs_leader && self.turn == 0 && !router.network.reach.is_behind();
+        if own.is_some() && prefers_own && router.local.activities().get(to.group).has_data {
             return Some((router.local.node_id(), None));
         }
         let in_turn = to.nodes.iter().copied().cycle().skip((own.unwrap_or(0) + self.turn) % to.nodes.len().max(1));

@@ -2,6 +2,7 @@
 
 use super::{ClusterStatus, NodeStatus, ProblemKind};
 use crate::scheduler::OperationState;
+use crate::vitals::NodeCondition;
 use raftyard_node::metrics::{Family, Value::Gauge};
 
 const PARTITION_PROBLEMS: [ProblemKind; 9] = [
@@ -102,6 +103,9 @@ impl ClusterStatus {
             }),
             per_node("partition_node_busy", "1 if the node advances, but is busy or catching up.", &|node| {
                 node.condition.is_busy().into()
+            }),
+            per_node("partition_node_slow", "1 if the node is slow, and should not lead.", &|node| {
+                (node.condition == NodeCondition::Slow).into()
             }),
             per_node("partition_replicas_catching_up", "Voters that work, but are behind their leaders.", &|node| {
                 self.partitions.iter().filter(|partition| partition.catching_up.contains(&node.spec.id)).count()

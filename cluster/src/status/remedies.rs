@@ -77,7 +77,7 @@ const fn for_condition(condition: NodeCondition) -> Remedy {
             "Repair the disk or the engine. Restart the node if it stays hung."
         }
         NodeCondition::Lagging => "Check its CPU, its link and its log's disk.",
-        NodeCondition::Slow => "Check its disk, or raise slow_after.",
+        NodeCondition::Slow => "Check its disk, its CPU and its link.",
         NodeCondition::Full => "Free space, or `add` a node.",
         // A cut link is the only problem that an otherwise healthy node can have.
         NodeCondition::Unreachable | NodeCondition::Healthy | NodeCondition::Busy | NodeCondition::CatchingUp => {

@@ -50,6 +50,7 @@ mod settings;
 mod shared_locks;
 mod simulated;
 mod slow_measurements;
+mod slow_nodes;
 mod slow_stores;
 mod stalls;
 #[cfg(feature = "metrics")]

@@ -17,12 +17,12 @@ use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 /// About the size of a log entry with a command of one byte.
-const ENTRY_BYTES: usize = 64;
+pub(crate) const ENTRY_BYTES: usize = 64;
 const KEYS: &[u8] = b"abcdefghijklmnopqrstuvwxyz";
 
 #[derive(Clone, Default)]
-struct PressedStore {
-    inner: MemoryStore,
+pub(crate) struct PressedStore {
+    pub(crate) inner: MemoryStore,
     is_concurrent: bool,
     state: Arc<Mutex<State>>,
 }
@@ -42,6 +42,10 @@ struct State {
 impl PressedStore {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
+    }
+
+    pub(crate) fn set_bytes_per_command(&self, bytes: usize) {
+        self.state().bytes_per_command = bytes;
     }
 }
 
@@ -144,7 +148,7 @@ impl Fixture {
         let cost = BatchCost { per_byte: per_command / ENTRY_BYTES as u32, is_measured: true, ..BatchCost::default() };
 
         for (id, store) in (1..).zip(&self.stores) {
-            store.state().bytes_per_command = bytes_per_command;
+            store.set_bytes_per_command(bytes_per_command);
             self.simulation.set_batch_cost(id, cost);
         }
     }

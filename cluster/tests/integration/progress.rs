@@ -1,4 +1,4 @@
-//! A follower that advances slows down the writers and is never replaced.
+//! Followers that advance are never replaced, and slow down the writers only if no majority keeps up.
 
 use crate::config;
 use crate::simulated::{Driver, Simulation, WaitOn};
@@ -36,8 +36,10 @@ fn applied(store: &MemoryStore) -> usize {
 }
 
 #[test]
-fn a_follower_that_advances_bounds_its_lag_and_blocks_a_stop() {
+fn a_majority_that_advances_bounds_its_lag() {
     let (simulation, nodes, stores) = start(Duration::from_millis(75));
+    assert_eq!(nodes[0].status().wait_on(&simulation).unwrap().partitions[0].leader, Some(NodeId(1)));
+    simulation.slow_down_batches(2, Duration::from_millis(75));
     let lag = || applied(&stores[0]) - applied(&stores[2]);
 
     write(&simulation, &nodes[0], 600);
@@ -46,8 +48,18 @@ fn a_follower_that_advances_bounds_its_lag_and_blocks_a_stop() {
     assert!(lag() <= earlier, "the lag has grown from {earlier} to {}", lag());
 
     let status = nodes[0].status().wait_on(&simulation).unwrap();
-    let node = &status.nodes[2];
-    assert_eq!((node.condition, node.is_down, &node.problem), (NodeCondition::CatchingUp, false, &None));
+    for node in &status.nodes[1..] {
+        assert_eq!((node.condition, node.is_down, &node.problem), (NodeCondition::CatchingUp, false, &None));
+    }
+}
+
+#[test]
+fn a_follower_that_falls_behind_blocks_a_stop() {
+    let (simulation, nodes, _) = start(Duration::from_millis(75));
+    write(&simulation, &nodes[0], 400);
+
+    let status = nodes[0].status().wait_on(&simulation).unwrap();
+    assert_eq!((status.nodes[2].condition, status.nodes[2].is_down), (NodeCondition::Slow, false));
     assert_eq!(status.partitions[0].catching_up, [NodeId(3)]);
     assert!(matches!(status.may_stop(NodeId(2)), Err(Rejection::NodeNeeded { .. })));
     assert!(status.may_stop(NodeId(3)).is_ok() && !status.is_settled);

@@ -15,7 +15,7 @@ const QUEUED_BATCHES_MAX: usize = 2;
 /// How much work a store can take. This is not part of the supported API.
 ///
 /// The owner of a gauge finds and replaces hung replicas itself. The cores therefore wait for a replica for as long as
-/// it advances, and slow down the writers that it cannot keep up with.
+/// it advances, and slow down the writers that no majority can keep up with.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Gauge {

@@ -1,6 +1,7 @@
 //! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should
 //! not lead.
 
+mod pace;
 mod throttle;
 
 use super::client::CatalogClient;
@@ -18,14 +19,15 @@ use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::Phase;
 use crate::router::{Network, NodeViews};
-use crate::vitals::{Memory, NodeCondition, Progress, Space, Vitals};
+use crate::vitals::{Memory, NodeCondition, Pace, Progress, Space, Vitals};
 use futures_util::future::join4;
+use pace::PaceMeter;
 use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Node, NodeId};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use throttle::review_pace;
+use throttle::{review_pace, total};
 
 /// The number of poll intervals between two queries of the node's health. A query visits every group, so each group
 /// adds a pause.
@@ -53,6 +55,7 @@ pub(super) struct Watchdog {
     faults: Arc<ReplicaFaults>,
     /// The time between two measurements of the store's space.
     space_interval: Duration,
+    slow_after: Duration,
     observations: Mutex<Observations>,
 }
 
@@ -66,6 +69,7 @@ struct Observations {
     log_error: Option<String>,
     /// Only the lists of replicas and nodes are set.
     progress: Progress,
+    pace: Pace,
 }
 
 /// Pings the nodes that this node doubts or cannot reach.
@@ -91,6 +95,7 @@ impl Watchdog {
         auditor: &Arc<Auditor>,
         faults: &Arc<ReplicaFaults>,
         space_interval: Duration,
+        slow_after: Duration,
     ) -> Watchdog {
         Watchdog {
             context: views.context.clone(),
@@ -102,6 +107,7 @@ impl Watchdog {
             auditor: Arc::clone(auditor),
             faults: Arc::clone(faults),
             space_interval,
+            slow_after,
             observations: Mutex::default(),
         }
     }
@@ -114,11 +120,12 @@ impl Watchdog {
     pub(super) fn vitals(&self) -> Vitals {
         let (storage, error) = self.storage_condition();
         let progress = self.progress();
-        let Observations { space, followers, behind, unresponsive, .. } = &*lock(&self.observations);
+        let Observations { space, followers, behind, unresponsive, pace, .. } = &*lock(&self.observations);
 
         let view = self.catalog.view();
         let age = view.complete_at.map_or(Duration::MAX, |at| self.context.now().saturating_sub(at));
         let is_recent = age < self.context.poll_interval() * VERDICTS_KEPT_FOR;
+        let was_judged_slow = is_recent && view.verdicts.slow.contains(&self.context.node_id());
 
         Vitals {
             storage,
@@ -131,6 +138,7 @@ impl Watchdog {
             broken: self.faults.broken(BROKEN_MAX),
             remembered: if is_recent { view.verdicts.memory.clone() } else { Memory::default() },
             progress,
+            pace: Some(Pace { was_judged_slow, ..pace.clone() }),
         }
     }
 
@@ -151,6 +159,7 @@ impl Watchdog {
         let mut groups = 0;
         let mut broken_for = 0;
         let mut lags = LagSample::default();
+        let mut meter = PaceMeter::new(self.slow_after);
 
         loop {
             let pause = context.poll_interval() * HEALTH_INTERVALS + HEALTH_PAUSE_PER_GROUP * groups;
@@ -187,7 +196,12 @@ impl Watchdog {
             let earlier = std::mem::replace(&mut lags, LagSample::new(context.node_id(), &trailing));
             self.note_largest_partition();
 
+            let log_writes = total(cores.iter().map(|core| &core.disk.writes));
+            meter.add_sample(context.now(), self.storage.monitor().totals(), log_writes, &lags, &earlier);
+            self.network.reach().set_behind(lags.followers_behind(&earlier).any(|(node, _)| node == context.node_id()));
+
             let mut observations = lock(&self.observations);
+            observations.pace = meter.pace(&trailing);
             observations.progress = progress_of_replicas(lags.behind(&earlier).collect(), &trailing);
             observations.unresponsive = unresponsive;
             observations.followers = counts.followed + counts.leaderless + counts.failed;

@@ -37,7 +37,7 @@ fn is_repairing(catalog: &CatalogClient) -> bool {
     })
 }
 
-fn total<'a>(histograms: impl Iterator<Item = &'a WriteLatency>) -> Latencies {
+pub(super) fn total<'a>(histograms: impl Iterator<Item = &'a WriteLatency>) -> Latencies {
     histograms.fold(Latencies::default(), |total, histogram| Latencies {
         count: total.count + histogram.counts.iter().sum::<u64>(),
         sum: total.sum + histogram.sum,

@@ -43,6 +43,16 @@ pub(in crate::local) enum Work {
     Chunk,
 }
 
+/// What the store has done since the node has started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct StoreTotals {
+    pub(crate) batches: u64,
+    pub(crate) commands: u64,
+    pub(crate) batch_time: Duration,
+    /// The last moment at which a long call on a partition or a copy was running.
+    pub(crate) blocked_at: Duration,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Call {
     work: Work,
@@ -68,6 +78,7 @@ pub(super) struct Timing {
     /// The size of the largest copy that the store has received. The catalog may not list that size yet.
     pub(super) received_bytes: u64,
     in_flight: BTreeMap<u64, Call>,
+    totals: StoreTotals,
     /// The weighted sums of the recent batches.
     bytes: f64,
     commands: f64,
@@ -167,6 +178,10 @@ impl Timing {
         let may_wait_for_flush = self.writes_many_bytes();
 
         if call.work == Work::Batch {
+            self.totals.batches += 1;
+            self.totals.commands += call.commands.unwrap_or(0) as u64;
+            self.totals.batch_time += took;
+
             self.bytes = self.bytes * DECAY + call.bytes as f64;
             self.commands = self.commands * DECAY + call.commands.unwrap_or(0) as f64;
             self.written_bytes = self.written_bytes * DECAY + call.written_bytes as f64;
@@ -221,6 +236,10 @@ impl Timing {
     pub(super) fn commands_per_batch(&self) -> Option<usize> {
         let commands = self.commands.max(1.0) * BATCH_BYTES_MAX as f64 / self.written_bytes.max(1.0);
         (self.written_bytes > 0.0).then_some(commands as usize)
+    }
+
+    pub(super) fn totals(&self, now: Duration) -> StoreTotals {
+        StoreTotals { blocked_at: if self.has_long_bulk(now) { now } else { self.bulk_ended }, ..self.totals }
     }
 
     pub(super) fn has_measured_commands(&self) -> bool {

@@ -109,6 +109,7 @@ pub(crate) struct Simulation {
     pub(crate) applies_one_entry_per_job: bool,
     /// Whether the nodes have the election timeouts of a real node.
     pub(crate) has_default_timeouts: bool,
+    pub(crate) retain_bytes_per_core: Option<u64>,
 }
 
 impl Simulation {
@@ -139,6 +140,7 @@ impl Simulation {
         }
 
         let mut limits = CoreConfig { entry_bytes_max, ..CoreConfig::default() };
+        limits.retain_bytes_per_core = self.retain_bytes_per_core;
         if self.applies_one_entry_per_job {
             limits.apply_bytes_max = 1;
         }
@@ -163,6 +165,8 @@ impl Simulation {
             jobs: VecDeque::new(),
             batch_time: Duration::ZERO,
             last_batch: Instant(0),
+            io_time: Duration::ZERO,
+            io_results: VecDeque::new(),
             results: VecDeque::new(),
             delayed: Vec::new(),
             batches: Batches::default(),
@@ -243,6 +247,10 @@ impl Simulation {
         self.processes.borrow_mut().get_mut(&id).unwrap().batch_time = batch_time;
     }
 
+    pub(crate) fn slow_down_log(&self, id: u64, io_time: Duration) {
+        self.processes.borrow_mut().get_mut(&id).unwrap().io_time = io_time;
+    }
+
     pub(crate) fn now(&self) -> Duration {
         self.clock.now()
     }
@@ -290,7 +298,7 @@ impl Simulation {
         for process in self.processes.borrow_mut().values_mut().filter(|process| now >= process.stalled_until) {
             process.poll_controller();
             process.handle_inputs(now, &mut network);
-            process.execute_outputs(&mut network);
+            process.execute_outputs(now, &mut network);
             process.run_jobs(now);
             process.results.extend(process.delayed.extract_if(.., |(due, _)| *due <= now).map(|(_, done)| done));
             process.results.extend(process.batches.poll_results(now));
@@ -365,6 +373,9 @@ struct Process {
     /// The minimum time between two batches of the store.
     batch_time: Duration,
     last_batch: Instant,
+    /// The time of each operation on the log's disk, and the results that are not due yet.
+    io_time: Duration,
+    io_results: VecDeque<(Instant, Input<'static>)>,
     results: VecDeque<Done>,
     delayed: Vec<(Instant, Done)>,
     batches: Batches,
@@ -420,12 +431,22 @@ impl Process {
         }
     }
 
-    fn execute_outputs(&mut self, network: &mut Network) {
+    fn execute_outputs(&mut self, now: Instant, network: &mut Network) {
+        while let Some((_, result)) = self.io_results.pop_front_if(|(due, _)| *due <= now) {
+            network.notify(self.id, result);
+        }
+
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Io { id, op } => {
                     self.disk.files.submit(id, op);
-                    network.notify(self.id, Input::IoDone { id, result: self.disk.files.complete(id) });
+                    let result = Input::IoDone { id, result: self.disk.files.complete(id) };
+
+                    if self.io_time.is_zero() {
+                        network.notify(self.id, result);
+                    } else {
+                        self.io_results.push_back((now.after(self.io_time), result));
+                    }
                 }
                 Output::Dial { link, node, .. } => network.dial(self.id, link, node.0),
                 Output::Send { link, buffer } => network.send(self.id, link, buffer),

@@ -2,7 +2,8 @@
 //!
 //! Only replicas with outstanding work are watched, and they are sampled once per heartbeat interval, so idle groups
 //! cost nothing. A follower reports to its leader only while it lags. Safety must never depend on anything here: the
-//! results only start, delay or skip ordinary leadership transfers, campaigns and promotions, and delay proposals.
+//! results only start, delay or skip ordinary leadership transfers, campaigns and promotions, and delay proposals and
+//! appends.
 
 mod backlog;
 pub(super) mod batching;
@@ -127,7 +128,25 @@ impl ApplyTracker {
             }
         }
         self.flush_reports(&mut view.links);
+        view.replicas.lagging.backlog_bytes_max = self.backlog_bytes_max(view.cx, view.replicas);
         handed_over
+    }
+
+    /// No writer waits for a slow store in a minority, so its backlog would fill the memory and the log. The lagging
+    /// followers of a core therefore share half of its budget for retained entries. The leaders keep the further
+    /// entries, or send a snapshot.
+    fn backlog_bytes_max(&self, cx: &Context, replicas: &ReplicaTable) -> Option<u64> {
+        cx.jobs.gauge()?;
+        let budget = cx.config.retain_bytes_per_core.unwrap_or(u64::MAX).min(cx.config.log_bytes_max as u64) / 2;
+
+        // The replicas that have just been sampled stand for the whole list.
+        let sampled = self.list.iter().rev().take(SAMPLED_MAX);
+        let scale = self.list.len().div_ceil(SAMPLED_MAX) as u64;
+        let lagging = sampled.filter(|row| self.state(**row) != ApplyState::Current).map(|row| &replicas[*row]);
+        let followers = lagging.filter(|replica| replica.runs() && replica.raft.role() != Role::Leader);
+
+        let bytes = followers.clone().map(Replica::backlog_bytes).sum::<u64>() * scale;
+        (bytes > budget).then(|| budget / (followers.count() as u64 * scale))
     }
 
     /// Returns whether the replica must be sampled again.

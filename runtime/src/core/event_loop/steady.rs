@@ -72,7 +72,9 @@ impl Core {
                 },
             ),
             CompactMessage::Append(_, commands) => {
-                let may_append = allows_shortcuts && replicas.log_bytes <= cx.config.follower_log_bytes_max();
+                let may_append = allows_shortcuts
+                    && replicas.log_bytes <= cx.config.follower_log_bytes_max()
+                    && replicas.lagging.backlog_bytes_max.is_none();
                 replicas.try_message(
                     cx,
                     links,

@@ -13,11 +13,13 @@ pub(in crate::core) struct LaggingFollowers {
     /// For each leader with lagging followers: the last report of each such follower, and when the report arrived or
     /// the follower was last asked.
     reports: FxHashMap<Row, Vec<(ApplyReport, Instant)>>,
-    /// The leaders with a peer that is far behind and advances.
+    /// The leaders with a peer that is far behind and catches up.
     catching_up: FxHashSet<Row>,
     throttles: FxHashMap<Row, Throttle>,
     /// When `catching_up` and `throttles` expire. An idle core does not renew them.
     expires: Instant,
+    /// Maximum size of each backlog of this core's own followers, while those backlogs are too large together.
+    pub(in crate::core) backlog_bytes_max: Option<u64>,
 }
 
 /// Lets a log that has ended at `last` grow by `entries` per `period`.

@@ -38,7 +38,7 @@ impl Host {
         message: &Message<'_>,
         entries: &mut [Entry],
     ) -> bool {
-        if !entries.is_empty() && !has_capacity_for_entries(&mut self.cx, &self.replicas, &self.log.wal) {
+        if !entries.is_empty() && !has_capacity_for_entries(&mut self.cx, &self.replicas, &self.log.wal, update.row()) {
             return false;
         }
         let message = &self.batching.limit_commit(now, &self.replicas[update.row()], *message, entries.len());
@@ -122,8 +122,12 @@ fn log_rejected(cx: &mut Context, now: Instant, node: NodeId, group: GroupId, er
 /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
 /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
 /// log creates a longer segment if necessary.
-fn has_capacity_for_entries(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) -> bool {
-    if wal.is_full() || replicas.log_bytes > cx.config.follower_log_bytes_max() {
+fn has_capacity_for_entries(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal, row: Row) -> bool {
+    let is_exempt = || cx.jobs.gauge().is_some_and(|gauge| gauge.is_exempt(replicas[row].raft.group()));
+    let has_long_backlog =
+        replicas.lagging.backlog_bytes_max.is_some_and(|max| replicas[row].backlog_bytes() > max && !is_exempt());
+
+    if wal.is_full() || replicas.log_bytes > cx.config.follower_log_bytes_max() || has_long_backlog {
         cx.counters.appends_refused += 1;
         return false;
     }

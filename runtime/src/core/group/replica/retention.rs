@@ -247,6 +247,12 @@ impl Replica {
         since < self.retained(config, false).max(1)
     }
 
+    /// Approximate size of the committed entries that are not applied yet. They cannot be compacted.
+    pub(in crate::core) fn backlog_bytes(&self) -> u64 {
+        let entries = self.raft.last().index.0.saturating_sub(self.stored.base.0);
+        (self.stored.entry_bytes / entries.max(1)).saturating_mul(self.apply_lag())
+    }
+
     /// How many entries are kept for lagging peers.
     pub(in crate::core) fn retained(&self, config: &CoreConfig, full: bool) -> u64 {
         if full {

@@ -4,8 +4,8 @@
 //! it ends when the log has grown by more than the peer has received of the snapshot. The log then *outruns* the
 //! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
 //!
-//! A store with a gauge copies slowly on purpose, and throttles the writers until the peer has caught up. Its logs get
-//! a much higher bound, which also applies to a peer that catches up without a snapshot.
+//! A store with a gauge copies slowly on purpose. Its logs get a much higher bound, which also applies to a peer that
+//! catches up without a snapshot, but not to a peer that keeps losing ground.
 
 use super::{BACKOFF_MAX, RETRY_PAUSE, Receiver, ScheduledRetry, Sending};
 use crate::core::context::Context;
