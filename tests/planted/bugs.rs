@@ -178,4 +178,6 @@ pub enum Bug {
     ChangedCutKept = 282,
     BusyNodeLags = 290,
     InstallationHangs = 291,
+    MinorityThrottles = 300,
+    SlowNodeLeads = 301,
 }

@@ -217,8 +217,8 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         Bug::ReadNotRevalidated as u32..=Bug::NoDetour as u32,
         Bug::ScanFollowsRoute as u32..=Bug::ChangedCutKept as u32,
     ];
-    /// The bugs that mistake load for a failure.
-    const OF_LOAD: std::ops::RangeInclusive<u32> = Bug::BusyNodeLags as u32..=Bug::InstallationHangs as u32;
+    /// The bugs that mistake load for a failure, or let a slow node set the pace.
+    const OF_LOAD: std::ops::RangeInclusive<u32> = Bug::BusyNodeLags as u32..=Bug::SlowNodeLeads as u32;
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut missed = 0;

@@ -386,6 +386,10 @@ registry! {
     BusyNodeLags: simulator,
     /// An installation counts as hung after the time limit of a small batch.
     InstallationHangs: simulator,
+    /// A leader slows its writers down to its slowest follower.
+    MinorityThrottles: simulator,
+    /// A node that cannot keep up is not judged as slow, and keeps its leaders.
+    SlowNodeLeads: simulator,
 }
 
 #[cfg(test)]

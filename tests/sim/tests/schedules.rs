@@ -107,6 +107,17 @@ fn load_and_the_clusters_own_work_cause_no_verdict_of_failure() {
     }
 }
 
+#[test]
+fn clients_keep_their_pace_while_one_store_stays_slow() {
+    let mut coverage = Coverage::default();
+    for seed in [0, 10] {
+        coverage.add(&run_load(seed, false).unwrap_or_else(|violation| panic!("{violation}")).coverage);
+    }
+
+    assert_eq!(coverage.count("slow store left behind"), 2);
+    assert_eq!(coverage.count("slow store under pressure"), 1);
+}
+
 /// These schedules add a node and take no backup, so all their snapshots are copies.
 #[test]
 fn partitions_stay_linearizable_if_they_apply_commands_while_their_copies_are_read() {

@@ -120,11 +120,21 @@ pub(crate) struct StoreTiming {
     pub(super) size_shift: u32,
     /// The bytes that a batch reports as written for each byte of its commands.
     pub(super) write_factor: usize,
+    /// The nanoseconds that a commit takes per byte, instead of the `speeds` for commands. Zero has no effect. A running
+    /// store sees every change.
+    pub(super) commit_nanos: Arc<AtomicU64>,
     /// The node's index, and the receiver of its events.
     pub(super) observer: Option<(usize, Sender<(usize, StoreEvent)>)>,
 }
 
 impl StoreTiming {
+    fn command_speeds(&self) -> Speeds {
+        match self.commit_nanos.load(Ordering::Relaxed) {
+            0 => self.speeds,
+            nanos => Speeds { commit: Duration::from_nanos(nanos), call_max: Duration::MAX, ..Speeds::default() },
+        }
+    }
+
     fn report(&self, event: StoreEvent) {
         if let Some((node, sender)) = &self.observer {
             let _ = sender.send((*node, event));
@@ -313,7 +323,7 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        let speeds = &self.store.timing.speeds;
+        let speeds = self.store.timing.command_speeds();
         let bytes = command.data.len() as u64;
         self.bytes += bytes;
 
@@ -345,7 +355,7 @@ impl WriteBatch for Batch<'_> {
 
 impl<'a> Batch<'a> {
     fn commit_with(self, commit: impl FnOnce(Box<dyn WriteBatch + 'a>) -> io::Result<()>) -> io::Result<()> {
-        let speeds = &self.store.timing.speeds;
+        let speeds = self.store.timing.command_speeds();
         let earlier = self.store.committed_bytes.fetch_add(self.bytes, Ordering::Relaxed);
         prolong_next_pause(speeds.time(speeds.commit, self.bytes) + speeds.pressure_time(earlier, self.bytes));
         commit(self.batch)?;

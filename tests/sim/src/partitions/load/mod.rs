@@ -3,6 +3,7 @@
 
 mod clients;
 mod observer;
+mod slow_store;
 mod work;
 
 pub(super) use observer::Observer;
@@ -32,6 +33,8 @@ const LOAD_STREAM: u64 = 20;
 const MERGES_STREAM: u64 = 22;
 /// In one of this many schedules, the stores report what they write, and slow down gradually.
 const SEEDS_PER_PRESSURE: u64 = 3;
+/// One in this many schedules ends with a store that is slow for a long time.
+const SEEDS_PER_SLOW_STORE: u64 = 5;
 /// The initial size of each value.
 const VALUE_BYTES: u32 = 128;
 /// Each real byte stands for 256 KiB, so a key starts with 32 MiB.
@@ -66,6 +69,9 @@ pub const LOAD_CLASSES: &[&str] = &[
     "work: backup",
     "work: restore",
     "automatic merge",
+    "slow store left behind",
+    "slow store with clients",
+    "slow store under pressure",
     "command applied during a chunk's read",
     "judgement checked",
     "stopped node found",
@@ -85,6 +91,8 @@ pub(crate) struct LoadPlan {
     subject: usize,
     /// The node of the operator and the clients. It is never stopped.
     operator: usize,
+    /// Whether one store becomes slow after the work.
+    has_slow_store: bool,
 }
 
 impl World {
@@ -96,7 +104,8 @@ impl World {
 
         let traffic = Traffic::random(work, &mut rng);
         let (subject, operator) = work.choose_nodes(shape.nodes, &mut rng);
-        let plan = LoadPlan { work, traffic, subject, operator };
+        let plan =
+            LoadPlan { work, traffic, subject, operator, has_slow_store: seed.is_multiple_of(SEEDS_PER_SLOW_STORE) };
 
         let mut world = World::stopped(shape, rng, tracing);
         world.log(|_| format!("{plan:?}"));
@@ -111,6 +120,9 @@ impl World {
         self.wait_for_status(plan, "the start", |status| status.identity.is_some())?;
         self.start_clients(plan);
         self.do_work(plan)?;
+        if plan.has_slow_store {
+            self.check_slow_store(plan)?;
+        }
 
         self.partitions.shared.borrow_mut().is_over = true;
         self.check_settles().map(drop)
@@ -153,7 +165,8 @@ impl World {
 
             let observer = Some((node, sender.clone()));
             let write_factor = usize::from(has_pressure) << SIZE_SHIFT;
-            self.nodes[node].store_timing = StoreTiming { speeds, size_shift: SIZE_SHIFT, write_factor, observer };
+            self.nodes[node].store_timing =
+                StoreTiming { speeds, size_shift: SIZE_SHIFT, write_factor, observer, ..StoreTiming::default() };
             self.nodes[node].installation = Some(Installation::new(config.clone(), seed));
         }
     }

@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Repeats a call of the operator until it succeeds.
-    fn repeat<E: Debug + 'static>(
+    pub(super) fn repeat<E: Debug + 'static>(
         &mut self,
         plan: LoadPlan,
         step: &str,
@@ -265,7 +265,7 @@ impl World {
         self.call(plan, step, call)?.map_err(|error| format!("{step} fails: {error:?}"))
     }
 
-    fn call<T: 'static>(
+    pub(super) fn call<T: 'static>(
         &mut self,
         plan: LoadPlan,
         step: &str,
@@ -278,7 +278,7 @@ impl World {
         Ok(result.take().expect("the call has returned"))
     }
 
-    fn run_until(&mut self, step: &str, is_done: impl Fn(&World) -> bool) -> Result<(), String> {
+    pub(super) fn run_until(&mut self, step: &str, is_done: impl Fn(&World) -> bool) -> Result<(), String> {
         let end = self.now.after(STEP_TIMEOUT);
 
         while !is_done(self) {
