@@ -124,7 +124,8 @@ pub struct PeerStatus {
     /// The member has durably stored every entry up to this index.
     pub match_index: LogIndex,
     /// The time since the member last acknowledged a heartbeat. The value is `None` unless the member has been silent
-    /// for longer than `election_timeout_max`. A new leader measures this time from its election.
+    /// for longer than `election_timeout_max`. A new leader measures this time from its election. Heartbeats do not
+    /// count while the member lacks entries and the connections that should deliver them keep stalling.
     pub down_for: Option<Duration>,
     /// Whether this node is connected to the core that hosts the member.
     pub reachable: bool,

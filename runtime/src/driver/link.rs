@@ -26,6 +26,8 @@ pub(super) struct Links {
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
+    /// The links that were just welcomed, and whose stalls the core detects itself.
+    watched: Vec<LinkId>,
     addresses: Addresses,
     warnings: LogThrottle,
 }
@@ -61,6 +63,7 @@ impl Links {
     pub(super) fn note_welcome(&mut self, core: &Core, link: LinkId, index: ConnectionIndex) {
         if core.has_reached(link) {
             self.addresses.handle_reached(index);
+            self.watched.extend(core.has_keepalives(link).then_some(link));
         }
     }
 
@@ -173,6 +176,15 @@ impl Driver {
         }
     }
 
+    /// Turns off TCP's timeout for the links that the core now watches.
+    pub(super) fn lift_stall_limits(&mut self) {
+        while let Some(link) = self.links.watched.pop() {
+            if let Some(&Link::Connected { index, closing: false }) = self.links.links.get(&link) {
+                self.ring.limit_stalls(index, false);
+            }
+        }
+    }
+
     /// Aborts connection attempts that have timed out. They are reported like any other closed connection.
     pub(super) fn end_dialling(&mut self, now: Instant) {
         while let Some((_, link)) = self.links.dialling.pop_front_if(|(by, _)| *by <= now) {
@@ -209,7 +221,11 @@ impl Driver {
     /// Closes a link after the send in flight has completed.
     pub(super) fn close(&mut self, link: LinkId) {
         match self.links.links.get_mut(&link) {
-            Some(Link::Connected { index, closing }) if self.ring.is_sending(*index) => *closing = true,
+            Some(Link::Connected { index, closing }) if self.ring.is_sending(*index) => {
+                // The send may never complete, and the core no longer watches the link.
+                self.ring.limit_stalls(*index, true);
+                *closing = true;
+            }
             Some(Link::Connected { index, .. } | Link::Dialling(index)) => {
                 self.ring.close(*index);
                 self.links.links.remove(&link);

@@ -269,6 +269,14 @@ impl Ring {
         }
     }
 
+    /// See [`limit_stalls`](super::socket::limit_stalls).
+    pub(super) fn limit_stalls(&mut self, index: ConnectionIndex, is_limited: bool) {
+        if let Some(connection) = self.connection(index) {
+            // Every TCP socket has this option, and the connection works with either value.
+            let _ = super::socket::limit_stalls(&connection.socket, is_limited);
+        }
+    }
+
     /// Whether a send is in flight on a connection.
     pub(super) fn is_sending(&self, index: ConnectionIndex) -> bool {
         let connection = self.connections.get(index.0 as usize).and_then(Option::as_ref);

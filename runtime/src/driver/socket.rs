@@ -103,14 +103,18 @@ pub(super) fn connected(socket: &OwnedFd) -> io::Result<()> {
     ready(socket)
 }
 
+/// Makes the kernel close a connection whose bytes stall for seconds, instead of its default of minutes. That also
+/// closes a working connection if a proxy before a slow link accepts bytes only in bursts.
+pub(super) fn limit_stalls(socket: &OwnedFd, is_limited: bool) -> io::Result<()> {
+    Ok(rustix::net::sockopt::set_tcp_user_timeout(socket, if is_limited { PEER_SILENT_MAX_MS } else { 0 })?)
+}
+
 /// Sets the options of a connection. The buffer sizes are left to the kernel. Setting them would disable autotuning,
 /// which reaches larger sizes than an unprivileged process may set.
 pub(super) fn ready(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::set_tcp_nodelay(socket, true)?;
     socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
-    // If a host vanishes or a path drops all packets, the connection closes after seconds instead of the kernel's
-    // default of minutes, and the core dials again.
-    rustix::net::sockopt::set_tcp_user_timeout(socket, PEER_SILENT_MAX_MS)?;
+    limit_stalls(socket, true)?;
     rustix::net::sockopt::set_socket_keepalive(socket, true)?;
     rustix::net::sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
     rustix::net::sockopt::set_tcp_keepintvl(socket, KEEPALIVE)?;

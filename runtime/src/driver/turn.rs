@@ -370,6 +370,7 @@ impl Driver {
                 After::Ended(index) => self.handle_ended(index),
             }
         }
+        self.lift_stall_limits();
         while let Some(link) = self.links.failed() {
             self.core.handle(clock::now(), Input::LinkDown(link));
         }

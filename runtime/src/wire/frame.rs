@@ -64,6 +64,8 @@ pub enum FrameKind {
     Call = 22,
     /// The reply to a call.
     CallReply = 23,
+    /// Shows that a connection still delivers. It is empty, and travels in both directions.
+    Keepalive = 24,
 }
 
 /// A complete frame whose checksum matched.
@@ -244,6 +246,7 @@ fn kind_of(byte: u8) -> Result<FrameKind, FrameError> {
         21 => Ok(FrameKind::ChecksumReply),
         22 => Ok(FrameKind::Call),
         23 => Ok(FrameKind::CallReply),
+        24 => Ok(FrameKind::Keepalive),
         found => Err(FrameError::Kind { found }),
     }
 }

@@ -8,7 +8,7 @@ use raftyard_storage::incarnations::{BootIds, Lineage};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// The wire version that this build announces.
-pub const WIRE_VERSION: u8 = 11;
+pub const WIRE_VERSION: u8 = 12;
 
 /// The oldest wire version that a peer may announce, which is the version of the previous release.
 pub const WIRE_VERSION_MIN: u8 = 11;
@@ -416,7 +416,7 @@ mod tests {
         let mut bytes = introduction.encode();
         assert_eq!(
             hex(&bytes),
-            format!("0b 0201000000000000 0605 0403 {} 0700000000000000", "00".repeat(92)).replace(' ', "")
+            format!("0c 0201000000000000 0605 0403 {} 0700000000000000", "00".repeat(92)).replace(' ', "")
         );
         bytes.push(9);
         assert_eq!(Introduction::read(&bytes), Ok(introduction));

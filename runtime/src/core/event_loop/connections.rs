@@ -48,6 +48,7 @@ impl Core {
         self.host.links.last_welcomed = Some(link);
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
+        self.host.links.watch_silence(link, introduction.speaks);
 
         let layout = self.host.links.read_layout(welcome.cores, payload);
         let has_new_routes = self.host.learn_layout(node, layout);
@@ -167,6 +168,7 @@ impl Core {
         let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
         let from = Sender { node: hello.node, keeps_promises };
         self.host.links.introduce(link, hello.core, hello.purpose);
+        self.host.links.watch_silence(link, introduction.speaks);
 
         match self.host.links.check_claim(hello, introduction) {
             Claim::Confirmed => match self.record_peer(now, link, hello, introduction)? {
@@ -302,6 +304,16 @@ impl Core {
         }
     }
 
+    /// Closes the connections on which the peer has not replied for too long. Runs with each heartbeat.
+    pub(super) fn close_silent_connections(&mut self, now: Instant) {
+        for link in self.host.links.find_silent(&mut self.host.cx) {
+            // A bulk connection may have taken this connection with it.
+            if self.host.links.purpose(link).is_some() {
+                self.close(now, link, LinkError::Silent);
+            }
+        }
+    }
+
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
         self.forget_link(now, link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
@@ -311,6 +323,7 @@ impl Core {
 
     /// Ends everything that depends on a connection that is about to be removed.
     fn forget_link(&mut self, now: Instant, link: LinkId) {
+        self.host.links.note_starved(&self.host.cx, &self.host.replicas, link);
         if let Some(companion) = self.host.links.companion_of(link) {
             self.disconnect(now, companion, false);
         }

@@ -27,6 +27,7 @@ impl Core {
             self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
             if heartbeat {
                 self.host.flush_heartbeats();
+                self.close_silent_connections(now);
             }
             return;
         }
@@ -54,6 +55,7 @@ impl Core {
             self.host.flush_heartbeats();
             self.host.links.adapt_windows();
             self.host.links.send_clock_samples(now);
+            self.close_silent_connections(now);
             self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), now);
             self.lifecycle.query_membership_of_failed(
                 &self.host.cx,

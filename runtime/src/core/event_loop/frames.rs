@@ -62,6 +62,7 @@ impl Core {
                 (Some(Accepted::Silent { .. }), FrameKind::Hello) => {
                     self.handle_hello(now, link, &Hello::read(frame.body)?, frame.payload)
                 }
+                (Some(Accepted::Held { .. } | Accepted::Up { .. }), FrameKind::Keepalive) => Ok(()),
                 (Some(Accepted::Up { from }), FrameKind::Refusal) => {
                     Err(LinkError::RefusedBy { node: from.node, refusal: Refusal::read(frame.body)? })
                 }
@@ -99,6 +100,7 @@ impl Core {
                     }
                     Err(LinkError::RefusedBy { node, refusal })
                 }
+                (Some((_, _, DialState::Up { .. })), FrameKind::Keepalive) => Ok(()),
                 (Some((node, _, DialState::Up { .. })), FrameKind::Refusal) => {
                     Err(LinkError::RefusedBy { node, refusal: Refusal::read(frame.body)? })
                 }

@@ -396,6 +396,13 @@ impl Core {
         self.host.links.last_welcomed == Some(link)
     }
 
+    /// Returns whether the core itself closes a dialled connection when it stops delivering. The driver should
+    /// then turn off the timeouts of TCP, which also close a slow connection.
+    #[must_use]
+    pub fn has_keepalives(&self, link: LinkId) -> bool {
+        self.host.links.has_keepalives(link)
+    }
+
     /// Returns whether the core handles the frames of an accepted connection, for tests that depend on what it has
     /// recorded.
     #[doc(hidden)]

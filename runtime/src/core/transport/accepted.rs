@@ -46,7 +46,16 @@ impl Links {
     pub(in crate::core) fn note_received(&mut self, now: Instant, link: LinkId, bytes: usize) {
         if let Some(accepted) = self.accepted.get_mut(&link) {
             accepted.received = Received { bytes: accepted.received.bytes + bytes as u64, at: now };
+            accepted.silence.note_received();
+        } else if let Some(&index) = self.out_by_link.get(&link) {
+            self.out[index].silence.note_received();
+            self.last_welcomed = None;
         }
+    }
+
+    /// Notes that the driver has sent a welcome or a keepalive over an accepted connection.
+    pub(super) fn note_reply_sent(&mut self, link: LinkId) {
+        self.accepted.entry(link).and_modify(|accepted| accepted.is_sending = false);
     }
 
     /// Bytes handed to the driver so far on the connection for messages to that core.

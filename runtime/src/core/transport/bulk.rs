@@ -249,7 +249,11 @@ impl Links {
 
     pub(in crate::core) fn handle_receipt(&mut self, node: NodeId, core: CoreId, receipt: Receipt) {
         if let Some(&index) = self.out_by_place.get(&(node, core, Traffic::Messages)) {
-            self.out[index].window.handle_receipt(receipt);
+            let out = &mut self.out[index];
+            out.window.handle_receipt(receipt);
+            if receipt.confirmed > 0 {
+                out.silence.note_received();
+            }
         }
     }
 
@@ -275,8 +279,10 @@ impl Links {
         match out.traffic {
             // The hello needs no receipt.
             Traffic::Messages if !out.is_up() => out.window.note_delivered(out.sent_bytes),
-            // The kernel accepts a clock sample even if the network drops all packets, so a sample is no progress.
-            Traffic::Bulk if out.sending_bytes != (HEADER_BYTES + ClockSample::BYTES) as u64 => {
+            // A keepalive or a clock sample is no progress. The kernel accepts it even if no packet arrives.
+            Traffic::Bulk
+                if ![HEADER_BYTES, HEADER_BYTES + ClockSample::BYTES].contains(&(out.sending_bytes as usize)) =>
+            {
                 let (place, bytes) = ((out.node, out.core, Traffic::Messages), out.sending_bytes);
                 if let Some(&index) = self.out_by_place.get(&place) {
                     self.out[index].window.note_bulk_sent(bytes);

@@ -54,8 +54,6 @@ pub(super) struct Held {
     /// The last connection that was dialled before the hello arrived. Only later ones show who is at the address now.
     last_dial: LinkId,
     expires: Instant,
-    /// Whether the driver still has the welcome. A connection has at most one send in flight.
-    is_sending: bool,
     frames: Vec<HeldFrame>,
     bytes: usize,
     /// The number of frames that have been searched for greetings.
@@ -134,7 +132,6 @@ impl Links {
             stage: Stage::Probing,
             last_dial: LinkId::dialled(self.dialled),
             expires: now.after(CONFIRMATION_TIMEOUT),
-            is_sending: true,
             frames: Vec::new(),
             bytes: 0,
             searched: 0,
@@ -242,11 +239,7 @@ impl Links {
 
     /// Whether a refusal can follow the welcome of a held connection now.
     pub(in crate::core) fn can_refuse_held(&self, link: LinkId) -> bool {
-        self.held.get(&link).is_some_and(|held| !held.is_sending)
-    }
-
-    pub(super) fn note_welcome_sent(&mut self, link: LinkId) {
-        self.held.entry(link).and_modify(|held| held.is_sending = false);
+        self.held.contains_key(&link) && self.accepted.get(&link).is_some_and(|accepted| !accepted.is_sending)
     }
 
     /// Whether this core is connected to another process of the node that a held connection claims to be.

@@ -1,6 +1,7 @@
 //! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
 
 use super::peers::Peer;
+use super::silence::Silence;
 use super::usage::Usage;
 use super::window::Window;
 use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, OutLink, Traffic};
@@ -115,6 +116,7 @@ impl Links {
             dialled_at: Instant(0),
             next_clock_sample: Instant::NEVER,
             boot: 0,
+            silence: Silence::default(),
             buffer: Vec::new(),
             call_batch: Vec::new(),
             is_unflushed: false,

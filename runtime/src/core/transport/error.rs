@@ -37,6 +37,11 @@ pub(in crate::core) enum LinkError {
     Crowded { node: NodeId },
     #[error("node {node} has sent too much before its identity was confirmed; the connection will be retried")]
     HeldTooMuch { node: NodeId },
+    #[error(
+        "the peer has not replied for several election timeouts; if that node is running, check for a proxy or a \
+         firewall that drops open connections or large packets"
+    )]
+    Silent,
     #[error("node {node} has asked for the id of this node")]
     AskedForId { node: NodeId },
 }

@@ -175,7 +175,7 @@ impl Links {
         }
     }
 
-    /// Responds to a handshake. No other frame is ever sent over an accepted connection.
+    /// Responds to a handshake. The only other frames on an accepted connection are keepalives.
     pub(in crate::core) fn reply(
         &self,
         cx: &mut Context,

@@ -18,6 +18,8 @@ mod provisional;
 pub(super) mod retired;
 mod routing;
 mod sending;
+mod silence;
+mod starved;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -47,6 +49,8 @@ use raftyard_storage::wal::{BatchSeq, StoreId};
 use retired::Retired;
 use rustc_hash::{FxHashMap, FxHashSet};
 use sending::put_frame;
+use silence::Silence;
+use starved::StarvedReplicas;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,6 +118,7 @@ struct OutLink {
     next_clock_sample: Instant,
     /// The boot id in the peer's last welcome.
     boot: u64,
+    silence: Silence,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
     /// Whether the connection is in [`Links::unflushed`].
@@ -164,6 +169,9 @@ struct InLink {
     decoder: Decoder,
     received: Received,
     accepted_at: Instant,
+    silence: Silence,
+    /// Whether the welcome or a keepalive is not sent yet. A connection has at most one send in flight.
+    is_sending: bool,
 }
 
 /// All connections of a core.
@@ -187,7 +195,7 @@ pub(super) struct Links {
     accepted: BTreeMap<LinkId, InLink>,
     /// The connections in `accepted` whose state is [`Accepted::Held`].
     held: BTreeMap<LinkId, Held>,
-    /// The dialled connection whose welcome was accepted last.
+    /// The dialled connection whose welcome was accepted last, until any dialled connection receives more bytes.
     pub(super) last_welcomed: Option<LinkId>,
     /// The established message connections in `accepted`, by the core that dialled them, oldest first. No list is
     /// empty.
@@ -199,6 +207,9 @@ pub(super) struct Links {
     unflushed: Vec<usize>,
     /// No back-off ends and no handshake times out before this time.
     deadline: Instant,
+    /// When the [silence] of the connections is checked next.
+    next_round: Instant,
+    starved: StarvedReplicas,
     /// Contains every connection in `out` that has paused leaders.
     saturated: BTreeSet<usize>,
     /// The message connection whose next bulk append does not wait, because its leader has just left the queue.
@@ -275,6 +286,8 @@ impl Links {
             dialled: 0,
             unflushed: Vec::new(),
             deadline: Instant::NEVER,
+            next_round: Instant(0),
+            starved: StarvedReplicas::default(),
             saturated: BTreeSet::new(),
             resumed: None,
             moved: FxHashMap::default(),
@@ -315,11 +328,16 @@ impl Links {
             let until = now.after(HANDSHAKE_TIMEOUT);
             self.deadline = self.deadline.min(until);
 
-            let state = Accepted::Silent { until };
-            let purpose = Purpose::Messages;
-            let received = Received { bytes: 0, at: now };
-            let accepted =
-                InLink { state, core: CoreId(0), purpose, decoder: Decoder::default(), received, accepted_at: now };
+            let accepted = InLink {
+                state: Accepted::Silent { until },
+                core: CoreId(0),
+                purpose: Purpose::Messages,
+                decoder: Decoder::default(),
+                received: Received { bytes: 0, at: now },
+                accepted_at: now,
+                silence: Silence::default(),
+                is_sending: true,
+            };
             self.accepted.insert(link, accepted);
             return;
         }

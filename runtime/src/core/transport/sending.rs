@@ -230,7 +230,7 @@ impl Links {
 
     /// The driver returns a buffer that was sent.
     pub(in crate::core) fn handle_sent(&mut self, link: LinkId, mut buffer: Vec<u8>) {
-        let Some(&index) = self.out_by_link.get(&link) else { return self.note_welcome_sent(link) };
+        let Some(&index) = self.out_by_link.get(&link) else { return self.note_reply_sent(link) };
         if buffer.capacity() > BUFFER_KEPT_BYTES {
             buffer = Vec::new();
         }

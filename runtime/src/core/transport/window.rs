@@ -108,6 +108,12 @@ impl Window {
         self.receipt(position, position - self.delivered)
     }
 
+    /// Returns a receipt that asks the peer to confirm `position`, however few bytes are in flight.
+    pub(super) fn mark(&mut self, position: u64) -> Receipt {
+        self.marked = position;
+        Receipt { marker: position, confirmed: std::mem::take(&mut self.unconfirmed) }
+    }
+
     #[inline]
     fn receipt(&mut self, position: u64, unmarked_bytes: u64) -> Option<Receipt> {
         let marks = unmarked_bytes > self.bytes / MARKERS;

@@ -119,10 +119,11 @@ impl Tls {
             return self.fail(index, &error);
         }
         self.due.extend(stream.wants_write().then_some(index));
-        if self.plain.is_empty() {
-            return;
-        }
+        // Once the core knows the connection, even a part of a record shows it that a slow connection delivers.
         if let Peer::Stranger(from) = connection.peer {
+            if self.plain.is_empty() {
+                return;
+            }
             connection.peer = Peer::Accepted(from);
             self.unauthenticated.remove(&index);
             core(Input::LinkUp(link));

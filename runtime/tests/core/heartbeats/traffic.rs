@@ -18,8 +18,9 @@ fn an_idle_node_sends_one_frame_per_heartbeat() {
     assert!(cluster.leader(group_on_core(0)).is_some() && cluster.leader(group_on_core(1)).is_some());
     cluster.network.buffers_sent.clear();
     cluster.advance(Duration::from_secs(1));
-    let senders: Vec<_> =
-        cluster.network.buffers_sent.iter().map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
+    // Each connection also has one keepalive per second in each direction.
+    let sent = cluster.network.buffers_sent.iter().filter(|(_, frames)| **frames != 1);
+    let senders: Vec<_> = sent.map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
     assert_eq!(senders, [(1, 0, 50), (2, 0, 50)], "one second has fifty heartbeats of 20 ms");
 }
 

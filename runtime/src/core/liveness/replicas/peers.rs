@@ -37,7 +37,9 @@ impl Replicas {
             let since = if hosted.leading().since.0 == 0 { cx.now } else { hosted.leading().since };
             // Coalesced heartbeats are applied to an idle replica lazily, so the pairing's last contact counts too.
             let last_contact = peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, row, peer.member));
-            let silent_for = cx.now.since(since.max(last_contact));
+            // Heartbeats do not count while the connections that carry the member's data keep stalling.
+            let starved_since = links.starved_since(peer.member.node, hosted.raft.group(), peer.matched);
+            let silent_for = cx.now.since(since.max(last_contact.min(starved_since.unwrap_or(last_contact))));
             PeerStatus {
                 replica: peer.member.replica,
                 node: peer.member.node,
