@@ -147,7 +147,7 @@ impl CallServer {
                 }
             }
             Message::Moment(request) => moments::serve(&self.groups, &self.storage, request, call).await,
-            Message::Ping => call.reply(Bytes::new()),
+            Message::Ping => call.reply(data),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
                 if let Some(cluster) = &self.cluster

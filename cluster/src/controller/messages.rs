@@ -31,6 +31,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// A large ping needs a packet of the full size on Ethernet.
+const LARGE_PING_BYTES: usize = 2 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
@@ -63,7 +65,7 @@ pub(crate) enum Message {
         number: u64,
         bytes_max: usize,
     },
-    /// The reply is empty.
+    /// The reply repeats the call. The reply of release 0.1.5 is empty.
     Ping,
     /// Asks for the groups that a node leads, after this id. `survey/` has the reply.
     Led {
@@ -98,6 +100,12 @@ impl Message {
             }
             message => Some((message, None)),
         }
+    }
+
+    pub(super) fn encode_large_ping() -> Bytes {
+        let mut ping = Vec::from(encode(&(Message::Ping, CallPadding::default())));
+        ping.resize(LARGE_PING_BYTES, 0);
+        ping.into()
     }
 
     /// Whether the reply may have to wait for a call of the receiver's store.
@@ -521,6 +529,7 @@ mod tests {
         assert_eq!(field_of(&encode(&Message::Ping)), 0);
         // Release 0.1.5 decodes every call in this way.
         assert!(decode_extended::<Message, Presence>(&grown).is_ok());
+        assert!(decode_extended::<Message, Presence>(&Message::encode_large_ping()).is_ok());
     }
 
     #[test]

@@ -73,9 +73,10 @@ impl Network {
         }
     }
 
-    /// Whether all nodes understand the messages that pass through a peer.
+    /// Whether a peer would accept this node's detours. That must not depend on the manifest, because the poll that
+    /// fetches the manifest may need a detour itself.
     pub(super) fn may_relay(&self) -> bool {
-        self.local.manifest().is_some()
+        self.local.identity().is_some()
     }
 
     /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run

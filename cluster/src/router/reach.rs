@@ -51,7 +51,7 @@ impl Reach {
     }
 
     /// Whether a request for this node would probably have to wait for a connection.
-    pub(super) fn is_avoided(&self, node: NodeId) -> bool {
+    pub(crate) fn is_avoided(&self, node: NodeId) -> bool {
         if !self.has_avoided.load(Ordering::Relaxed) {
             return false;
         }

@@ -12,6 +12,7 @@ mod conformance;
 mod cores;
 mod corruptible;
 mod creation;
+mod cut_links;
 mod deadlines;
 mod detours;
 mod failed_commands;

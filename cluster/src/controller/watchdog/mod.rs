@@ -10,7 +10,6 @@ use super::integrity::Auditor;
 use super::messages::Message;
 use super::view::Placement;
 use crate::codec::encode;
-use crate::config::FRESH_FOR;
 use crate::context::NodeContext;
 use crate::controller::lag::{Behind, LagSample};
 use crate::erased::OrderBy;
@@ -22,6 +21,7 @@ use crate::router::{Network, NodeViews};
 use crate::vitals::{Memory, NodeCondition, Pace, Progress, Space, Vitals};
 use futures_util::future::join4;
 use pace::PaceMeter;
+use raftyard_node::errors::{CallError, NotHandled};
 use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Node, NodeId};
@@ -75,12 +75,22 @@ struct Observations {
 /// Pings the nodes that this node doubts or cannot reach.
 pub(super) async fn ping_doubted_nodes(network: &Network) {
     let interval = network.context().poll_interval();
+    let timeout = network.context().call_timeout();
+    let small = encode(&Message::Ping);
+    let large = Message::encode_large_ping();
 
     loop {
         network.context().sleep(interval).await;
 
         let ping = async |node: NodeId| {
-            let result = network.begin_call(interval * FRESH_FOR / 2, node, encode(&Message::Ping)).await;
+            // A link that drops only large packets must stay avoided. Other pings are small, so they pass under load.
+            let data = if network.reach().is_avoided(node) { &large } else { &small };
+            let result = match network.begin_call(timeout, node, data.clone()).await {
+                Err(CallError::NotHandled(NotHandled::TooLarge { .. })) => {
+                    network.begin_call(timeout, node, small.clone()).await
+                }
+                result => result,
+            };
             network.reach().note_ping(node, &result);
         };
         join_all(network.reach().take_due().into_iter().filter(|node| *node != network.context().node_id()).map(ping))
