@@ -13,6 +13,8 @@ use std::time::Duration;
 const SEEDS_PER_DRILL: u64 = 2;
 /// One in this many seeds runs a drill that creates and opens replicas.
 const SEEDS_PER_OPENING_DRILL: u64 = 4;
+/// One in this many seeds runs a drill with connections that fail silently.
+const SEEDS_PER_LINK_DRILL: u64 = 16;
 
 /// The result of a schedule without violations.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,11 +67,12 @@ pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
 fn drill_after(seed: u64) -> Option<u64> {
     let opening =
         (seed % SEEDS_PER_OPENING_DRILL == 1).then_some(drills::FIRST_OPENING_DRILL + seed / SEEDS_PER_OPENING_DRILL);
-    opening.or(seed.is_multiple_of(SEEDS_PER_DRILL).then_some(seed / SEEDS_PER_DRILL))
+    let link = (seed % SEEDS_PER_LINK_DRILL == 3).then_some(drills::FIRST_LINK_DRILL + seed / SEEDS_PER_LINK_DRILL);
+    opening.or(link).or(seed.is_multiple_of(SEEDS_PER_DRILL).then_some(seed / SEEDS_PER_DRILL))
 }
 
 /// Runs one drill without a storm. Drill `n` is the one that follows the storm of seed `2 * n`, and drill `1_000_000_000 + n`
-/// follows seed `4 * n + 1`.
+/// follows seed `4 * n + 1`. Drill `2_000_000_000 + n` follows seed `16 * n + 3`.
 ///
 /// # Errors
 /// The first guarantee that was violated, or a panic.

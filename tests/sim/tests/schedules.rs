@@ -28,6 +28,13 @@ fn invariants_hold_in_a_few_hundred_schedules() {
 }
 
 #[test]
+fn silent_connections_are_replaced_and_slow_connections_stay() {
+    for number in 2_000_000_000..2_000_000_012 {
+        run_drill(number, false).unwrap_or_else(|violation| panic!("{violation}"));
+    }
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
     let (first, second) = (run_all(10_000..10_030), run_all(10_000..10_030));
     assert_eq!(first.len(), 30);

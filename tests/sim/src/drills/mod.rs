@@ -14,6 +14,7 @@ mod full_disks;
 mod histories;
 mod leases;
 mod limits;
+mod links;
 mod load;
 mod opening;
 mod outages;
@@ -92,9 +93,19 @@ const OPENING_SCENARIOS: &[Scenario] = &[
 /// The number of the first drill that runs one of [`OPENING_SCENARIOS`].
 pub(crate) const FIRST_OPENING_DRILL: u64 = 1_000_000_000;
 
+/// The scenarios with connections that fail silently, which have their own range of numbers too.
+const LINK_SCENARIOS: &[Scenario] =
+    &[links::SILENT, links::SILENT_TO_PREVIOUS_RELEASE, links::LARGE_PACKETS_DROPPED, links::SLOW];
+/// The number of the first drill that runs one of [`LINK_SCENARIOS`].
+pub(crate) const FIRST_LINK_DRILL: u64 = 2_000_000_000;
+
 /// The scenario of the drill with this number.
 pub(crate) fn scenario(number: u64) -> &'static Scenario {
-    let scenarios = if number < FIRST_OPENING_DRILL { SCENARIOS } else { OPENING_SCENARIOS };
+    let scenarios = match number {
+        ..FIRST_OPENING_DRILL => SCENARIOS,
+        FIRST_OPENING_DRILL..FIRST_LINK_DRILL => OPENING_SCENARIOS,
+        FIRST_LINK_DRILL.. => LINK_SCENARIOS,
+    };
     &scenarios[(number % scenarios.len() as u64) as usize]
 }
 

@@ -2,8 +2,10 @@
 //! direction. Unlike TCP, the network can also drop, duplicate, reorder or corrupt whole frames.
 
 pub(crate) mod bandwidth;
+pub(crate) mod half_dead;
 mod traffic;
 
+use half_dead::LargePackets;
 use raftyard_raft::{Instant, Message};
 use raftyard_runtime::core::port::LinkId;
 use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, SnapshotBegin};
@@ -29,6 +31,10 @@ pub(crate) struct Connection {
     /// The bytes for each end that a partition is holding back.
     pub(crate) blocked: [Vec<u8>; 2],
     pub(crate) open: bool,
+    /// Whether everything for each end is [dropped](half_dead).
+    is_dropping: [bool; 2],
+    /// Whether the core at each end has closed the connection.
+    pub(crate) has_closed: [bool; 2],
     /// Whether the accepting core has recorded the caller.
     is_accepted: bool,
 }
@@ -43,6 +49,10 @@ pub(crate) struct Net {
     pub(crate) misaddressed: Option<usize>,
     /// The pairs (from, to) with a slow link, and the additional delay.
     pub(crate) slow: BTreeMap<(usize, usize), Duration>,
+    /// The pairs (from, to) whose link passes only small packets normally.
+    pub(crate) large_packets: BTreeMap<(usize, usize), LargePackets>,
+    /// Whether the handshakes announce the wire version of the previous release.
+    pub(crate) imitates_previous_release: bool,
     /// Until this time, some frames are dropped, duplicated, delayed or corrupted.
     pub(crate) unreliable_until: Instant,
     /// Until this time, most frames are affected.
@@ -77,6 +87,8 @@ impl Net {
             arrives: [now; 2],
             blocked: Default::default(),
             open: true,
+            is_dropping: [false; 2],
+            has_closed: [false; 2],
             is_accepted: false,
         });
         position

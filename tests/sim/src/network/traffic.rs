@@ -1,5 +1,6 @@
 //! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
+use crate::network::half_dead::as_previous_release;
 use crate::network::{Delivery, End, frames, kind, payload_bytes};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
@@ -37,7 +38,10 @@ impl World {
     ) -> Result<(), String> {
         let Some((connection, side)) = self.net.find(node, core, incarnation, link) else { return Ok(()) };
         let is_unreliable = self.now < self.net.unreliable_until;
-        for frame in frames(&buffer) {
+        let is_dropped = self.net.drops(connection, 1 - side, buffer.len());
+        for frame in frames(&buffer).filter(|_| !is_dropped) {
+            let old_frame = self.net.imitates_previous_release.then(|| as_previous_release(frame)).transpose()?;
+            let frame = old_frame.as_deref().unwrap_or(frame);
             let to = self.net.connections[connection].ends[1 - side].node;
             if kind(frame) == FrameKind::SnapshotChunk as u8 {
                 self.nodes[node].snapshot_bytes_sent += payload_bytes(frame) as u64;
@@ -64,7 +68,7 @@ impl World {
 
     /// Sends a frame, split at random positions.
     fn send_frame(&mut self, connection: usize, side: usize, frame: &[u8]) {
-        if self.queue_on_link(connection, side, frame) {
+        if self.queue_on_link(connection, side, frame) || self.send_slowly(connection, side, frame) {
             return;
         }
         let mut rest = frame;
@@ -159,6 +163,7 @@ impl World {
     pub(crate) fn unblock(&mut self) {
         self.net.blocked.clear();
         self.net.slow.clear();
+        self.net.large_packets.clear();
         for connection in self.net.open() {
             for side in 0..2 {
                 let at = self.net.arrival(self.now, connection, side, &mut self.rng);
@@ -182,7 +187,8 @@ impl World {
 
     /// Notifies `side` that its peer has closed the connection.
     pub(crate) fn close(&mut self, connection: usize, side: usize) {
-        if self.net.queues.close_later(connection, side) {
+        self.net.connections[connection].has_closed[1 - side] = true;
+        if self.net.connections[connection].is_dropping[side] || self.net.queues.close_later(connection, side) {
             return;
         }
         let at = self.net.arrival(self.now, connection, side, &mut self.rng);

@@ -3,6 +3,7 @@
 use super::KEYS;
 use super::store::Defect;
 use super::workload::Task;
+use crate::network::half_dead::LargePackets;
 use crate::world::World;
 use raftyard_cluster::{ClusterStatus, NodeState, NodeStatus, PartitionProblem};
 use raftyard_raft::NodeId;
@@ -15,6 +16,9 @@ const LASTING_STREAM: u64 = 7;
 const LASTING_PERCENT: u64 = 25;
 /// The time limit for the cluster to serve and to repair itself. A copy that fails without evidence takes 24 s.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long all nodes must stay alive while a fault leaves a path. A node still counts as alive just after its last
+/// poll, and a stalled connection is replaced only after 5 s.
+const ALIVE_FOR: Duration = Duration::from_secs(7);
 
 /// What is wrong with the *victim*. Some faults involve a second node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +36,13 @@ enum Fault {
     WrongAddress,
     /// The victim and the second node cannot reach each other. In a cluster of five, the victim is cut from a third node too.
     CutLink,
+    /// The link between the victim and the second node drops all large packets.
+    LargePacketsDropped,
+    /// All open connections of the victim drop everything, but new connections work.
+    SilentConnections,
 }
 
-const FAULTS: [(Fault, &str); 8] = [
+const FAULTS: [(Fault, &str); 10] = [
     (Fault::FailedStore, "store stayed failed"),
     (Fault::HungStore, "store stayed hung"),
     (Fault::SlowStore, "store stayed slow"),
@@ -43,7 +51,16 @@ const FAULTS: [(Fault, &str); 8] = [
     (Fault::Mute, "one-way partition lasted"),
     (Fault::WrongAddress, "address stayed wrong"),
     (Fault::CutLink, "partial partition lasted"),
+    (Fault::LargePacketsDropped, "link kept dropping large packets"),
+    (Fault::SilentConnections, "connections stayed silent"),
 ];
+
+impl Fault {
+    /// Whether every node can still reach every other node, at least through a peer or a new connection.
+    const fn leaves_a_path(self) -> bool {
+        matches!(self, Fault::CutLink | Fault::LargePacketsDropped | Fault::SilentConnections)
+    }
+}
 
 impl World {
     /// Returns whether this schedule has had a lasting fault. The cluster must then settle again.
@@ -70,7 +87,7 @@ impl World {
         let must_replace = fault != Fault::SlowStore && receivers >= status.replicas;
         let end = self.now.after(REPAIR_TIMEOUT);
         let clients =
-            others.iter().copied().chain(matches!(fault, Fault::SlowStore | Fault::CutLink).then_some(victim));
+            others.iter().copied().chain((fault == Fault::SlowStore || fault.leaves_a_path()).then_some(victim));
         for (node, key) in clients.flat_map(|node| (1..=KEYS).map(move |key| (node, key))) {
             while self.run_task(node, async move |mut task: Task| task.request(key, true).await)? != Some(true) {
                 if self.now >= end {
@@ -82,6 +99,7 @@ impl World {
         let is_up = |node: &&NodeStatus| !node.is_down && node.spec.id != self.nodes[victim].id;
         let bystanders: Vec<NodeId> = status.nodes.iter().filter(is_up).map(|node| node.spec.id).collect();
         let mut last = Err(String::new());
+        let mut failed_at = self.now;
         while last.is_err() && self.now < end {
             let status = self.run_task(second, async |task: Task| task.cluster.status().await.ok())?.flatten();
             let status = status.ok_or("the catalog has not responded".to_owned());
@@ -89,6 +107,11 @@ impl World {
                 status.iter().try_for_each(|status| check_are_up(fault, &bystanders, status))?;
             }
             last = status.and_then(|status| check_reaction(fault, self.nodes[victim].id, must_replace, &status));
+            if last.is_err() {
+                failed_at = self.now;
+            } else if fault.leaves_a_path() && self.now.since(failed_at) < ALIVE_FOR {
+                last = Err(format!("the nodes do not stay alive for {ALIVE_FOR:?}"));
+            }
             // A store is slow or hung only while it is used.
             let key = 1 + rng.below(KEYS.into()) as u8;
             self.run_task(second, async move |mut task: Task| task.request(key, true).await)?;
@@ -127,6 +150,13 @@ impl World {
                     .blocked
                     .extend(third.into_iter().chain([second]).flat_map(|end| [(victim, end), (end, victim)]));
             }
+            Fault::LargePacketsDropped => {
+                let link = [(victim, second), (second, victim)];
+                self.net.large_packets.extend(link.map(|direction| (direction, LargePackets::Dropped)));
+            }
+            Fault::SilentConnections => {
+                self.net.of_node(victim).into_iter().for_each(|connection| self.net.silence(connection));
+            }
         }
     }
 
@@ -163,7 +193,7 @@ fn check_reaction(fault: Fault, victim: NodeId, must_replace: bool, status: &Clu
         return (has_all_copies && hosted().count() == 0).then_some(()).ok_or_else(|| format!("{status:?}"));
     };
     let has_reacted = match fault {
-        Fault::CutLink => {
+        _ if fault.leaves_a_path() => {
             status.nodes.iter().all(|node| node.is_alive && !node.is_down) && (!must_replace || has_all_copies)
         }
         Fault::SlowStore => {

@@ -155,6 +155,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store stayed full",
     "one-way partition lasted",
     "partial partition lasted",
+    "link kept dropping large packets",
+    "connections stayed silent",
     "one node connected two sides",
     "address stayed wrong",
     "copies restored during a lasting fault",
