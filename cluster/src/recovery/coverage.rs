@@ -30,6 +30,15 @@ impl Unclaimed {
         parts
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        let floor = self.0.range::<[u8]>((Bound::Unbounded, Bound::Included(key))).next_back();
+        floor.is_some_and(|(_, part)| part.contains(key))
+    }
+
     pub(super) fn overlaps(&self, range: &KeyRange) -> bool {
         self.overlapping(range).next().is_some()
     }

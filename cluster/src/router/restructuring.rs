@@ -28,6 +28,30 @@ impl GroupClient {
         })
     }
 
+    /// Reads the current record of the partition that has `key`. Follows splits and merges, and waits for a record
+    /// that `accepts` is true for.
+    pub(crate) fn describe_key<'a>(
+        &'a self,
+        key: &'a [u8],
+        accepts: fn(&Record) -> bool,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Result<Arc<Record>, OperationError>> {
+        Box::pin(async move {
+            let query = |_| Payload::Read(ReadMode::Index, encode(&Query::Describe));
+            let mut attempts = self.attempts(timeout, true);
+
+            loop {
+                let record = attempts.send_for_record(&|routes| routes.locate_key(key), &query).await?;
+                if record.descriptor.range.contains(key) && record.phase != Phase::Merged && accepts(&record) {
+                    return Ok(record);
+                }
+                attempts
+                    .pause(Problem::new(Cause::PartitionChanging, "the partition is being merged or split"))
+                    .await?;
+            }
+        })
+    }
+
     /// Proposes a step of a merge, which is harmless to repeat. Returns the partition's record after the step.
     pub(crate) fn step<'a>(
         &'a self,

@@ -280,8 +280,17 @@ impl Attempts<'_> {
         group: GroupId,
         payload: MakePayload<'_>,
     ) -> Result<Arc<Record>, OperationError> {
+        self.send_for_record(&|routes| routes.locked().locate_group(group), payload).await
+    }
+
+    /// Sends one of the cluster's own requests, to which a partition replies with its record.
+    pub(super) async fn send_for_record(
+        &mut self,
+        locate: Locate<'_>,
+        payload: MakePayload<'_>,
+    ) -> Result<Arc<Record>, OperationError> {
         self.is_urgent = true;
-        let response = self.send(&|routes| routes.locked().locate_group(group), payload).await?;
+        let response = self.send(locate, payload).await?;
         match decode_reply(&response)? {
             Reply::Record(record) => {
                 self.router.local.routes().learn_record(&record);

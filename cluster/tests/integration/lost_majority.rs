@@ -3,11 +3,14 @@
 use crate::faulty::FaultyStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, spec};
+use futures_util::future::{join_all, select};
 use raftyard_cluster::recovery::{Condition, PartialRecovery};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection};
 use raftyard_node::NodeId;
 use raftyard_node::errors::Unavailable;
+use std::cell::Cell;
+use std::pin::pin;
 use std::time::Duration;
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -237,4 +240,51 @@ fn a_returning_node_keeps_an_outdated_copy_that_is_the_last_one_and_the_recovery
     let Fixture { simulation, nodes, .. } = &fixture;
     nodes[0].recover_partitions([NodeId(4)]).wait_on(simulation).unwrap();
     assert_eq!(nodes[0].read("c", "").wait_on(simulation).unwrap(), "1");
+}
+
+/// Splits the partition of `key` there and merges it again, without a pause. A failure only delays the next attempt.
+async fn split_and_merge(simulation: &Simulation, node: &Cluster, key: [u8; 2], merges: &Cell<usize>) {
+    loop {
+        let left = node.route(&[key[0], key[1] - 1]);
+
+        match left.zip(node.route(&key)) {
+            Some((left, right)) if left == right => drop(node.split(&left, key.to_vec()).await),
+            Some((left, right)) => {
+                let is_merged = node.merge(&left, &right).await.is_ok();
+                merges.update(|count| count + usize::from(is_merged));
+            }
+            None => {}
+        }
+        simulation.sleep(Duration::from_millis(1)).await;
+    }
+}
+
+#[test]
+fn a_recovery_finishes_while_other_partitions_split_and_merge() {
+    let fixture = Fixture::new(Simulation::default(), 3);
+    let Fixture { simulation, nodes, .. } = &fixture;
+
+    // Only the partition of "a" has no replica on a lost node, so only its children can merge.
+    let firsts = b'A'..=b'L';
+    for first in firsts.clone().chain([b'M']) {
+        nodes[0].split(&nodes[0].route(&[first]).unwrap(), vec![first]).wait_on(simulation).unwrap();
+    }
+    nodes[0].pause_balancing(true).wait_on(simulation).unwrap();
+    fixture.lose_nodes();
+
+    let merges = Cell::new(0);
+    let changes = join_all(firsts.map(|first| split_and_merge(simulation, &nodes[0], [first, b'm'], &merges)));
+    let recoveries = async {
+        simulation.sleep(Duration::from_secs(1)).await;
+
+        for ranges in [2, 0] {
+            let before = merges.get();
+            assert_eq!(nodes[1].recover_partitions(LOST).await.unwrap().ranges().count(), ranges);
+            assert!(ranges == 0 || merges.get() > before);
+        }
+    };
+    simulation.finish(select(pin!(recoveries), changes));
+
+    fixture.assert_values(["1"; 5]);
+    simulation.settled(&nodes[0], "the repair", |status| status.nodes.len() == 3);
 }

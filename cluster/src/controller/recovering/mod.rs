@@ -4,6 +4,7 @@
 //! continue after a failure. `docs/internals/recovery.md` has the argument.
 
 mod participant;
+mod partitions;
 mod round;
 
 pub(super) use participant::Participant;
@@ -115,7 +116,7 @@ impl Recovery<'_> {
         }
 
         // A new leader applies the rest of its log, which may reveal a split or a merge. Another round checks for that.
-        round.contact_leaders(&assessment).await?;
+        partitions::visit_all(self.groups, &assessment).await?;
         self.have_leaders_replied = true;
         Ok(false)
     }

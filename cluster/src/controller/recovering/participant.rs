@@ -122,7 +122,7 @@ impl Participant {
         if let Some(status) = self.status(group).await? {
             let is_applying = status.applied_index < status.commit_index || status.durable_index < status.last_index;
             report.is_busy |= is_applying && status.role != RoleName::Failed;
-            report.log = Some(self.report_log(&status).await?);
+            report.log = self.report_log(&status).await?;
             has_leader = status.leader.is_some_and(|leader| !lost.contains(&leader));
         }
 
@@ -149,19 +149,23 @@ impl Participant {
         }
     }
 
-    async fn report_log(&self, status: &GroupStatus) -> CallResult<LogReport> {
+    /// Returns `None` if the replica has been removed since its status, as after a merge or a move.
+    async fn report_log(&self, status: &GroupStatus) -> CallResult<Option<LogReport>> {
         let last = match status.role {
             RoleName::Failed => None,
-            _ => Some(self.node.group(status.group).last_position().await?),
+            _ => match self.node.group(status.group).last_position().await {
+                Err(Unavailable::NoSuchGroup) => return Ok(None),
+                result => Some(result?),
+            },
         };
         let members = Members { configuration: Arc::clone(&status.configuration), index: status.configuration_index };
 
-        Ok(LogReport {
+        Ok(Some(LogReport {
             replica: status.replica,
             members: status.configuration.voters().next().is_some().then_some(members),
             last: last.map(|last| (last.term, last.index)),
             leads: status.role == RoleName::Leader,
-        })
+        }))
     }
 
     /// Reads the entries after the stored position, as far as the log can provide them.
@@ -177,6 +181,7 @@ impl Participant {
         while is_usable && read < status.last_index {
             let page = match self.node.group(group).log_tail(read.next()).await {
                 Err(EntriesError::Compacted { .. } | EntriesError::Unreadable) => break,
+                Err(EntriesError::Unavailable(Unavailable::NoSuchGroup)) => return Ok(Tail::default()),
                 result => result?,
             };
             let Some(last) = page.last() else { break };

@@ -1,5 +1,6 @@
 //! One round of a recovery: it surveys the survivors, and carries out what they show. Each error is a reason to retry.
 
+use super::partitions::{check_serves, run_all, step};
 use crate::catalog::controls::Boundaries;
 use crate::catalog::{Amendment, CATALOG, Command as CatalogCommand, Head, NodeState};
 use crate::codec::{decode, encode};
@@ -8,19 +9,15 @@ use crate::controller::messages::{Message, RecoveryCall, ReplicaPage};
 use crate::controller::view::View;
 use crate::erased::OrderedMap;
 use crate::error::OperationError;
-use crate::partition::Command;
+use crate::partition::{Attempt, Command};
 use crate::range::{Descriptor, KeyRange};
 use crate::recovery::{Assessment, Census, Replacement, ReplicaReport};
 use crate::router::GroupClient;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use futures_util::stream::{self, StreamExt};
 use raftyard_node::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
-
-/// Maximum number of partitions on which a round works concurrently.
-const STEPS_MAX: usize = 32;
 
 /// The group that starts at each key.
 type Starts = OrderedMap<Bytes, GroupId>;
@@ -69,22 +66,22 @@ impl<'a> Round<'a> {
         Ok(round)
     }
 
-    /// One census could miss a partition that is created or moved meanwhile, so a second census must confirm any work.
+    /// A second census must confirm any work. The keys about which the two censuses differ must prove that they serve.
     pub(super) async fn assess(&self, is_patient: bool) -> Result<Assessment, String> {
-        let first = self.assess_once(is_patient).await?;
-        if !first.has_work() {
-            return Ok(first);
+        let first = self.take_census().await?;
+        let assessment = Assessment::new(&first, &first);
+        if !assessment.has_work() {
+            return Ok(assessment);
         }
 
-        let second = self.assess_once(is_patient).await?;
-        if second.agrees_with(&first) { Ok(second) } else { Err("the partitions are still changing".to_owned()) }
-    }
-
-    async fn assess_once(&self, is_patient: bool) -> Result<Assessment, String> {
-        let mut assessment = Assessment::new(&self.take_census().await?);
+        let mut assessment = Assessment::new(&first, &self.take_census().await?);
         let reason_to_wait = assessment.reason_to_wait.take().filter(|_| is_patient);
+        if let Some(obstacle) = assessment.obstacle.take().or(reason_to_wait) {
+            return Err(obstacle);
+        }
 
-        assessment.obstacle.take().or(reason_to_wait).map_or(Ok(assessment), Err)
+        run_all(assessment.changing.iter().map(|range| check_serves(self.groups, range)).collect()).await?;
+        Ok(assessment)
     }
 
     async fn take_census(&self) -> Result<Census, String> {
@@ -126,20 +123,10 @@ impl<'a> Round<'a> {
     /// A live partition may be unable to commit until another range is replaced, so its failure stops no other step.
     pub(super) async fn carry_out(&self, assessment: &Assessment) -> Result<(), String> {
         let generation = assessment.generation;
-        let thaws = assessment
-            .thaws
-            .iter()
-            .map(|&(attempt, _)| self.step(attempt.source, Command::Thaw { attempt, generation }));
-        let thawed = run_all(thaws.collect()).await;
+        let thaw = |attempt: Attempt| step(self.groups, attempt.source, Command::Thaw { attempt, generation });
+        let thawed = run_all(assessment.thaws.iter().map(|(attempt, _)| thaw(*attempt)).collect()).await;
 
-        let replaced = self.replace_all(assessment).await;
-
-        let relink = |(left, next): &(Descriptor, GroupId)| {
-            self.step(left.group, Command::Relink { generation: left.generation, next: *next })
-        };
-        let relinked = run_all(assessment.relinks.iter().map(relink).collect()).await;
-
-        replaced.and(thawed).and(relinked)
+        self.replace_all(assessment).await.and(thawed)
     }
 
     async fn replace_all(&self, assessment: &Assessment) -> Result<(), String> {
@@ -201,31 +188,6 @@ impl<'a> Round<'a> {
             .await
     }
 
-    /// Checks that every partition with a sound copy serves a linearizable read.
-    pub(super) async fn contact_leaders(&self, assessment: &Assessment) -> Result<(), String> {
-        for partitions in assessment.sound.chunks(STEPS_MAX) {
-            try_join_all(partitions.iter().map(|partition| self.contact_leader(partition))).await?;
-        }
-        Ok(())
-    }
-
-    async fn contact_leader(&self, partition: &Descriptor) -> Result<(), String> {
-        let group = partition.group;
-
-        match self.groups.describe(group, self.groups.context().call_timeout() * 2).await {
-            Err(error) if !self.groups.routes().is_merged_away(partition) => {
-                Err(format!("partition {group} does not serve, although a majority has survived ({error})"))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    async fn step(&self, group: GroupId, command: Command) -> Result<(), String> {
-        let result = self.groups.step(group, &command, self.groups.context().config().merge_timeout).await;
-
-        result.map(drop).map_err(|error| format!("partition {group} has not accepted its new neighbour ({error})"))
-    }
-
     async fn call<T: DeserializeOwned>(&self, node: NodeId, call: RecoveryCall) -> Result<T, String> {
         let reply = self
             .groups
@@ -237,12 +199,6 @@ impl<'a> Round<'a> {
         let result: Result<T, String> = decode(&reply).unwrap_or_else(|error| Err(error.to_string()));
         result.map_err(|error| format!("node {node} is not ready ({error})"))
     }
-}
-
-/// Runs all steps, and returns the first error.
-async fn run_all(steps: Vec<impl Future<Output = Result<(), String>>>) -> Result<(), String> {
-    let results: Vec<_> = stream::iter(steps).buffer_unordered(STEPS_MAX).collect().await;
-    results.into_iter().collect()
 }
 
 fn catalog_failure(error: impl std::fmt::Display) -> String {

@@ -1,33 +1,33 @@
 //! Finds the *orphaned* keys, whose partitions will never serve them again, and chooses their new partitions.
 
 use super::groups::{Census, Group, StoredCopy};
+use super::ownership::Ownership;
 use crate::erased::{OrderBy, OrderedMap};
 use crate::partition::{Attempt, Phase};
 use crate::range::map::Versioned;
 use crate::range::{Descriptor, KeyRange};
 use crate::recovery::choice::{Choice, Condition};
-use crate::recovery::coverage::Unclaimed;
 use crate::recovery::generations::generation_after;
 use bytes::Bytes;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
-/// What one census shows. It may be acted on only if the next census [agrees](Assessment::agrees_with).
+/// What two censuses show. It may be acted on only after the `changing` keys have served a read.
 #[derive(Debug, Default)]
 pub(crate) struct Assessment {
     /// The live sources of merges whose targets are lost.
     pub(crate) thaws: Vec<(Attempt, Choice)>,
     /// No replacement makes the source of a later replacement obsolete.
     pub(crate) replacements: Vec<Replacement>,
-    /// The live partitions whose right neighbours were replaced, each with its new neighbour.
-    pub(crate) relinks: Vec<(Descriptor, GroupId)>,
+    /// The keys that seem orphaned, but not alike in both censuses. A census has probably caught their partition in a
+    /// split, a merge or a move.
+    pub(crate) changing: Vec<KeyRange>,
     /// The partitions that can still elect a leader, by their first keys.
     pub(crate) live: OrderedMap<Bytes, GroupId>,
-    /// The live partitions that have a sound copy.
-    pub(crate) sound: Vec<Descriptor>,
+    /// The live partitions that have no sound copy, by their first keys.
+    pub(crate) unsound: OrderedMap<Bytes, Descriptor>,
     /// The generation of the new partitions.
     pub(crate) generation: u64,
     /// Why it is not safe to act yet.
@@ -57,19 +57,36 @@ pub(crate) struct Source {
     pub(crate) is_quarantined: bool,
 }
 
-/// The division of the keys between the live partitions and the orphaned ranges.
-struct Ownership<'a> {
-    groups: OrderedMap<GroupId, Group<'a>>,
-    /// The newest descriptor of each live partition.
-    live: OrderedMap<GroupId, &'a Descriptor>,
-    /// The groups that were merged away or replaced, although their replicas may still run.
-    superseded: BTreeSet<GroupId>,
-    orphaned: Unclaimed,
-}
-
 impl Assessment {
-    pub(crate) fn new(census: &Census) -> Assessment {
-        let ownership = Ownership::new(census);
+    /// A census is not from one moment, so it can miss a partition that is created, merged or moved meanwhile. The keys
+    /// of a lost partition look the same in every census, and only such keys can cause work or an obstacle.
+    pub(crate) fn new(first: &Census, second: &Census) -> Assessment {
+        let mut earlier = Ownership::new(first);
+        let mut later = Ownership::new(second);
+        let changing = earlier.exclude_differences(&mut later);
+
+        let confirmed = Assessment::of_census(first, &earlier, &later);
+        let mut assessment = Assessment { changing, ..Assessment::of_census(second, &later, &earlier) };
+
+        if !assessment.agrees_with(&confirmed) {
+            assessment.obstacle = Some("the copies of the lost partitions are still changing".to_owned());
+        }
+        assessment.obstacle = assessment.obstacle.or(confirmed.obstacle);
+        assessment.reason_to_wait = assessment.reason_to_wait.or(confirmed.reason_to_wait);
+        assessment
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        !self.thaws.is_empty() || !self.replacements.is_empty()
+    }
+
+    /// The ranges that may lose writes.
+    pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
+        let replaced = self.replacements.iter().flat_map(|replacement| &replacement.parts);
+        replaced.chain(self.thaws.iter().map(|(_, choice)| choice))
+    }
+
+    fn of_census(census: &Census, ownership: &Ownership<'_>, other: &Ownership<'_>) -> Assessment {
         let generations = ownership.groups.values().flat_map(Group::descriptors).map(Descriptor::generation);
         let listed = census.entries.iter().filter(|entry| ownership.orphaned.overlaps(&entry.descriptor.range));
 
@@ -81,30 +98,23 @@ impl Assessment {
         };
 
         for (id, group) in ownership.groups.iter().filter(|(id, _)| !ownership.superseded.contains(id)) {
+            // A snapshot that is being installed may have any keys.
+            let is_arriving = group.is_arriving() && other.groups.get(id).is_some_and(Group::is_arriving);
+            let may_have_orphaned_keys =
+                || ownership.has_orphaned_keys(*id) || is_arriving && !ownership.orphaned.is_empty();
+
             match ownership.live.get(id) {
-                Some(newest) => assessment.examine_live(&ownership, group, newest),
-                None => assessment.examine_lost(*id, group),
+                Some(newest) => assessment.examine_live(ownership, group, newest),
+                None if may_have_orphaned_keys() => assessment.examine_lost(*id, group),
+                None => {}
             }
         }
-        assessment.choose_copies(&ownership, &census.hosts);
+        assessment.choose_copies(ownership, &census.hosts);
         assessment
     }
 
-    pub(crate) fn agrees_with(&self, other: &Assessment) -> bool {
-        self.thaws == other.thaws
-            && self.replacements == other.replacements
-            && self.relinks == other.relinks
-            && self.listed == other.listed
-    }
-
-    pub(crate) fn has_work(&self) -> bool {
-        !self.thaws.is_empty() || !self.replacements.is_empty() || !self.relinks.is_empty()
-    }
-
-    /// The ranges that may lose writes.
-    pub(super) fn choices(&self) -> impl Iterator<Item = &Choice> {
-        let replaced = self.replacements.iter().flat_map(|replacement| &replacement.parts);
-        replaced.chain(self.thaws.iter().map(|(_, choice)| choice))
+    fn agrees_with(&self, other: &Assessment) -> bool {
+        self.thaws == other.thaws && self.replacements == other.replacements && self.listed == other.listed
     }
 
     fn examine_lost(&mut self, id: GroupId, group: &Group<'_>) {
@@ -119,27 +129,31 @@ impl Assessment {
     fn examine_live(&mut self, ownership: &Ownership<'_>, group: &Group<'_>, newest: &Descriptor) {
         let id = newest.group;
         let record = group.newest_record().expect("only a replica with data can be elected");
+        let range = &record.descriptor.range;
         let is_lost = |other: GroupId| !ownership.live.contains_key(&other);
+        let has_orphaned_neighbour = range.end.as_ref().is_some_and(|end| ownership.orphaned.contains(end));
 
-        if group.copies().any(|(_, copy)| !copy.is_quarantined) {
-            self.sound.push(newest.clone());
+        if group.copies().all(|(_, copy)| copy.is_quarantined) {
+            self.unsound.insert(newest.range.start.clone(), newest.clone());
         }
-        if ownership.orphaned.overlaps(&record.descriptor.range) {
+        if ownership.orphaned.overlaps(range) {
             self.obstacle = Some(format!("no survivor has applied the last split of partition {id} yet"));
         }
 
         match record.phase {
             // The log may already have the commit of the merge.
-            Phase::Merging(attempt) if is_lost(attempt.source) => {
+            Phase::Merging(Attempt { source, .. })
+                if is_lost(source) && (has_orphaned_neighbour || ownership.has_orphaned_keys(source)) =>
+            {
                 self.obstacle = Some(format!("partition {id} has not ended its merge yet"));
             }
             Phase::Frozen(attempt) if is_lost(attempt.target) => {
                 let nodes = group.copies().map(|(node, _)| node).collect();
-                self.thaws.push((attempt, Choice::new(record.descriptor.range.clone(), nodes, Condition::Minority)));
-            }
-            _ if newest.next.is_some_and(is_lost) => {
-                let neighbour = newest.range.end.as_ref().and_then(|end| self.live.get(end));
-                self.relinks.extend(neighbour.map(|neighbour| (newest.clone(), *neighbour)));
+                self.thaws.push((attempt, Choice::new(range.clone(), nodes, Condition::Minority)));
+
+                if ownership.is_changing(attempt.target) {
+                    self.obstacle = Some(format!("partition {} is still changing", attempt.target));
+                }
             }
             _ => {}
         }
@@ -205,46 +219,6 @@ impl Replacement {
     fn order(&self) -> impl Ord + use<> {
         let first_key = self.source.as_ref().map(|source| source.descriptor.range.start.clone());
         Reverse((self.is_urgent(), first_key))
-    }
-}
-
-impl<'a> Ownership<'a> {
-    /// Each key belongs to the newest descriptor that contains it.
-    fn new(census: &'a Census) -> Ownership<'a> {
-        let groups = census.groups();
-        let mut descriptors: Vec<&Descriptor> = groups.values().flat_map(Group::descriptors).collect();
-        descriptors.order_by_key(|descriptor| Reverse(descriptor.generation));
-
-        let mut ownership =
-            Ownership { groups, live: OrderedMap::new(), superseded: BTreeSet::new(), orphaned: Unclaimed::all() };
-        let mut unclaimed = Unclaimed::all();
-        let mut visited = BTreeSet::new();
-
-        for descriptor in descriptors {
-            let owned = unclaimed.claim(&descriptor.range);
-            if !visited.insert(descriptor.group) {
-                continue;
-            }
-
-            if ownership.is_superseded(descriptor, &owned) {
-                ownership.superseded.insert(descriptor.group);
-            } else if ownership.groups[&descriptor.group].is_electable {
-                ownership.live.insert(descriptor.group, descriptor);
-                for range in &owned {
-                    ownership.orphaned.claim(range);
-                }
-            }
-        }
-        ownership
-    }
-
-    /// `owned` has the partition's keys that no newer descriptor contains. All newer descriptors have been visited.
-    fn is_superseded(&self, newest: &Descriptor, owned: &[KeyRange]) -> bool {
-        let Some(first) = owned.first().filter(|first| first.start == newest.range.start) else { return true };
-        let Some(attempt) = self.groups[&newest.group].lasting_freeze() else { return false };
-
-        // While a source is frozen, only the commit of its merge can move its keys or change its target's neighbour.
-        *first != newest.range || self.live.get(&attempt.target).is_some_and(|target| target.next != Some(newest.group))
     }
 }
 

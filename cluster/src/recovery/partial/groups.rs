@@ -109,6 +109,11 @@ impl<'a> Group<'a> {
         self.find_node(|report| report.is_busy || report.log.as_ref().is_some_and(|log| log.leads))
     }
 
+    /// Whether a replica is receiving or applying data, although no survivor knows the group's range.
+    pub(super) fn is_arriving(&self) -> bool {
+        self.descriptors().next().is_none() && self.find_node(|report| report.is_busy).is_some()
+    }
+
     pub(super) fn failed_node(&self) -> Option<NodeId> {
         self.find_node(|report| report.copy.is_some() && report.log.as_ref().is_some_and(|log| log.last.is_none()))
     }

@@ -4,6 +4,7 @@
 mod assessment;
 mod groups;
 mod outcome;
+mod ownership;
 
 pub(crate) use assessment::{Assessment, Replacement, Source};
 pub(crate) use groups::{Census, LogReport, ReplicaReport, StoredCopy};

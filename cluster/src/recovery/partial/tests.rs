@@ -53,9 +53,14 @@ fn first_report(census: &mut Census, node: u64) -> &mut ReplicaReport {
     &mut census.survivors.get_mut(&NodeId(node)).unwrap()[0]
 }
 
+/// Assesses a cluster that does not change between two censuses.
+fn assess(census: &Census) -> Assessment {
+    Assessment::new(census, census)
+}
+
 /// The replacements, in their order.
 fn replaced(census: &Census) -> Vec<String> {
-    let assessment = Assessment::new(census);
+    let assessment = assess(census);
     assert_eq!(assessment.obstacle, None);
 
     let parts = assessment.replacements.iter().flat_map(|replacement| &replacement.parts);
@@ -85,7 +90,7 @@ fn the_members_in_the_longest_log_decide_whether_a_group_is_lost() {
     assert_eq!(replaced(&census), [".. on 1"]);
 
     first_report(&mut census, 1).is_busy = true;
-    assert!(Assessment::new(&census).obstacle.is_some());
+    assert!(assess(&census).obstacle.is_some());
 }
 
 #[test]
@@ -93,15 +98,13 @@ fn a_lost_source_waits_until_its_live_target_has_ended_the_merge() {
     let source = record(3, "m..", 1, LOST).with_phase(Phase::Frozen(MERGE));
     let with_target = |phase| census([(1, record(2, "..m", 1, LIVE).with_phase(phase)), (1, source.clone())]);
 
-    assert!(Assessment::new(&with_target(Phase::Merging(MERGE))).obstacle.is_some());
+    assert!(assess(&with_target(Phase::Merging(MERGE))).obstacle.is_some());
     assert_eq!(replaced(&with_target(Phase::Aborting(MERGE))), ["m.. on 1"]);
 }
 
 #[test]
 fn the_live_neighbour_of_a_replaced_source_is_relinked_once() {
     let target = record(2, "..m", 1, LIVE).with_phase(Phase::Aborting(MERGE));
-    let census = census([(1, target.clone()), (1, record(9, "m..", 99, LIVE))]);
-    assert_eq!(Assessment::new(&census).relinks, [(target.descriptor.clone(), GroupId(9))]);
 
     let relinked = target.relink(1, GroupId(9)).unwrap();
     assert_eq!((relinked.phase, relinked.descriptor.next), (Phase::Serving, Some(GroupId(9))));
@@ -115,14 +118,14 @@ fn a_live_source_of_a_lost_target_thaws_unless_the_merge_is_known_to_have_commit
     let merged = record(2, "..", 2, LOST);
     let mut census = census([(1, record(2, "..m", 1, LOST)), (2, source.clone())]);
 
-    let assessment = Assessment::new(&census);
+    let assessment = assess(&census);
     let thawed = source.thaw(assessment.thaws[0].0, assessment.generation).unwrap();
     assert!(thawed.is_serving() && !merged.descriptor.supersedes(&thawed.descriptor));
     assert_eq!(replaced(&census), ["..m on 1"]);
 
     for proof in [merged, record(4, "t..", 3, LOST)] {
         census.entries = vec![entry(proof)];
-        assert!(Assessment::new(&census).thaws.is_empty());
+        assert!(assess(&census).thaws.is_empty());
         assert_eq!(replaced(&census), ["m.. on 2", "..m on 1"]);
     }
 }
@@ -134,12 +137,12 @@ fn a_lagging_replica_of_a_live_parent_is_used_only_if_no_other_replica_can_creat
 
     let single = census([(1, current.clone()), (2, lagging.clone())]);
     assert_eq!(replaced(&single), ["m.. on 2"]);
-    assert!(!Assessment::new(&single).replacements[0].source.as_ref().unwrap().has_ended);
+    assert!(!assess(&single).replacements[0].source.as_ref().unwrap().has_ended);
 
     let mut unapplied = census([(2, lagging.clone())]);
     unapplied.entries.push(entry(current.clone()));
     for census in [unapplied, census([(1, current), (2, lagging.clone()), (3, lagging)])] {
-        assert!(Assessment::new(&census).obstacle.is_some());
+        assert!(assess(&census).obstacle.is_some());
     }
 }
 
@@ -148,7 +151,7 @@ fn the_only_sound_copy_of_a_live_parent_is_not_given_to_its_child() {
     let mut census = census([(1, record(2, "..m", 2, LIVE)), (2, record(2, "..", 1, LIVE))]);
     first_report(&mut census, 1).copy.as_mut().unwrap().is_quarantined = true;
 
-    assert!(Assessment::new(&census).obstacle.is_some());
+    assert!(assess(&census).obstacle.is_some());
 }
 
 #[test]
@@ -157,7 +160,7 @@ fn a_quarantined_copy_is_the_last_choice() {
     first_report(&mut census, 1).copy.as_mut().unwrap().is_quarantined = true;
     assert_eq!(replaced(&census), ["m.. on 1", "..m on 2"]);
 
-    let assessment = Assessment::new(&census);
+    let assessment = assess(&census);
     let doubts = assessment.choices().map(|choice| (choice.differs, choice.has_newer_quarantined_copy));
     assert!(doubts.eq([(true, false), (false, true)]));
 
@@ -167,10 +170,60 @@ fn a_quarantined_copy_is_the_last_choice() {
 
 #[test]
 fn a_partition_that_moves_past_two_censuses_is_not_replaced() {
-    let mut census = census([]);
-    census.entries.push(entry(record(2, "..", 1, LIVE)));
-    let first = Assessment::new(&census);
+    let [mut first, mut second] = [census([]), census([])];
+    first.entries.push(entry(record(2, "..", 1, LIVE)));
+    second.entries.clone_from(&first.entries);
+    second.entries[0].members.index = LogIndex(7);
 
-    census.entries[0].members.index = LogIndex(7);
-    assert!(!Assessment::new(&census).agrees_with(&first));
+    let assessment = Assessment::new(&first, &second);
+    assert!(!assessment.has_work());
+    assert!(assessment.changing.contains(&KeyRange::default()));
+}
+
+#[test]
+fn a_lost_range_is_replaced_although_each_census_misses_the_child_of_a_split() {
+    let lost = record(2, "..h", 1, LOST);
+    let first = census([(1, lost.clone()), (1, record(3, "h..m", 2, LIVE))]);
+    let second = census([(1, lost), (1, record(3, "h..m", 2, LIVE)), (1, record(4, "m..t", 3, LIVE))]);
+
+    let assessment = Assessment::new(&first, &second);
+    assert_eq!(assessment.obstacle, None);
+    assert!(assessment.choices().map(|choice| choice.range.to_string()).eq([r#""".."h""#]));
+    assert!(assessment.changing.iter().map(|range| &range.start).eq(["m", "t"]));
+}
+
+#[test]
+fn the_children_of_two_splits_at_the_same_key_are_not_mistaken_for_one_lost_partition() {
+    let mut split_again = record(2, "..m", 4, LIVE);
+    split_again.descriptor.next = Some(GroupId(9));
+
+    let assessment = Assessment::new(&census([(1, record(2, "..m", 2, LIVE))]), &census([(1, split_again)]));
+    assert!(!assessment.has_work());
+}
+
+#[test]
+fn the_merge_of_two_live_partitions_is_no_obstacle() {
+    let target = record(2, "..m", 1, LIVE).with_phase(Phase::Merging(MERGE));
+    let mut census = census([(1, target), (2, record(3, "m..t", 1, LIVE)), (1, record(4, "t..", 1, LOST))]);
+    census.entries.push(entry(record(2, "..t", 2, LIVE)));
+
+    // The source has been merged away on node 2, where it still leads.
+    let source = first_report(&mut census, 2);
+    source.copy = None;
+    source.log.as_mut().unwrap().leads = true;
+    assert_eq!(replaced(&census), ["t.. on 1"]);
+
+    first_report(&mut census, 2).is_busy = true;
+    assert!(assess(&census).obstacle.is_some(), "a snapshot without a known range may have the lost keys");
+}
+
+#[test]
+fn a_frozen_source_does_not_thaw_while_its_target_moves_past_the_censuses() {
+    let source = record(3, "m..", 1, LIVE).with_phase(Phase::Frozen(MERGE));
+    let [mut first, mut second] = [census([(1, source.clone())]), census([(1, source)])];
+    first.entries.push(entry(record(2, "..m", 1, LIVE)));
+    second.entries.clone_from(&first.entries);
+    second.entries[0].members.index = LogIndex(7);
+
+    assert!(Assessment::new(&first, &second).obstacle.is_some());
 }

@@ -231,7 +231,8 @@ impl World {
         Ok(())
     }
 
-    /// Without faults, one call must succeed, its dry run must be right, and no request for another key may fail.
+    /// Without faults, one call must succeed, its dry run must be right, and no request for another key may fail. The
+    /// partitions of those keys keep splitting and merging.
     fn recover_under_observation(&mut self, lost: Pair) -> Result<(), String> {
         let node = self.any_survivor();
         let earlier = self.partitions.loss.successor_count();
@@ -244,6 +245,8 @@ impl World {
         }
 
         let outcome = self.start_recovery(lost);
+        self.start_restructuring(&outcome);
+
         while Rc::strong_count(&outcome) > 1 {
             self.run(self.now.after(STEP))?;
             self.check_replaced_groups_have_ended()?;
@@ -257,6 +260,27 @@ impl World {
         match outcome.take() {
             Some(Ok(_)) => self.partitions.loss.check_plan(&plan, earlier),
             other => Err(format!("the recovery returns {other:?}")),
+        }
+    }
+
+    /// Splits and merges at the boundaries between untouched keys, until the recovery has returned.
+    fn start_restructuring(&mut self, recovery: &Outcome) {
+        let untouched = self.partitions.loss.untouched_keys().to_vec();
+
+        for &key in untouched.iter().filter(|key| untouched.contains(&(*key - 1))) {
+            let node = self.any_survivor();
+            let recovery = Rc::downgrade(recovery);
+
+            self.spawn_task(node, async move |mut task: Task| {
+                while recovery.strong_count() > 1 {
+                    match task.cluster.route(&[key - 1]).zip(task.cluster.route(&[key])) {
+                        Some((left, right)) if left == right => drop(task.cluster.split(&left, vec![key]).await),
+                        Some((left, right)) => drop(task.cluster.merge(&left, &right).await),
+                        None => {}
+                    }
+                    task.pause(100, 20_000).await;
+                }
+            });
         }
     }
 
