@@ -11,6 +11,8 @@ const MARKERS_MAX: usize = 24;
 pub(super) enum Scale {
     /// From zero.
     Linear,
+    /// The time since the start, from zero.
+    Seconds,
     /// Microseconds, logarithmic.
     Latency,
     /// 1 / (1 - quantile), logarithmic.
@@ -67,13 +69,18 @@ pub(super) fn render(name: &str, (x, y): (Scale, Scale), series: &[Series]) -> O
 }
 
 impl Scale {
+    const fn is_linear(self) -> bool {
+        matches!(self, Scale::Linear | Scale::Seconds)
+    }
+
     fn shows(self, value: f64) -> bool {
-        (if self == Scale::Linear { 0.0 } else { LOG_VALUE_MIN }..VALUE_MAX).contains(&value)
+        (if self.is_linear() { 0.0 } else { LOG_VALUE_MIN }..VALUE_MAX).contains(&value)
     }
 
     fn label(self, tick: f64) -> String {
         let units = match self {
             Scale::Linear => ["", "k", "M"],
+            Scale::Seconds => return format!("{} s", tick as f32),
             Scale::Latency => [" us", " ms", " s"],
             Scale::Percentile => {
                 let decimals = (tick.log10().round() as usize).saturating_sub(2);
@@ -88,7 +95,7 @@ impl Scale {
 impl Axis {
     fn over(scale: Scale, values: impl Iterator<Item = f64>) -> Option<Axis> {
         let (low, high) = values.map(|value| (value, value)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))?;
-        let ticks = if scale == Scale::Linear {
+        let ticks = if scale.is_linear() {
             let high = high.max(LOG_VALUE_MIN);
             let power = 10_f64.powf((high / 5.0).log10().floor());
             let step = power * [1.0, 2.0, 5.0].into_iter().find(|step| step * power * 5.0 >= high).unwrap_or(10.0);
@@ -102,7 +109,7 @@ impl Axis {
 
     fn percent(&self, value: f64) -> f64 {
         let (low, high) = (self.ticks[0], self.ticks[self.ticks.len() - 1]);
-        100.0 * if self.scale == Scale::Linear { value / high } else { (value / low).log(high / low) }
+        100.0 * if self.scale.is_linear() { value / high } else { (value / low).log(high / low) }
     }
 }
 
@@ -117,5 +124,12 @@ mod tests {
         let svg = svg.expect("it has points");
         assert!(svg.contains("'M0.00 100.00L25.00 50.00M100.00 0.00'") && svg.contains(">10 ms<"), "{svg}");
         assert_eq!([1.0, 100.0, 1e4].map(|tick| Scale::Percentile.label(tick)), ["0", "99", "99.99"]);
+    }
+
+    #[test]
+    fn a_time_axis_is_linear_and_has_a_unit() {
+        let points = vec![(0.0, 0.0), (0.1, 1.0), (0.4, 1.0)];
+        let svg = render("", (Scale::Seconds, Scale::Linear), &[Series { colour: 0, dashed: false, points }]).unwrap();
+        assert!(svg.contains("'M0.00 100.00L25.00 0.00L100.00 0.00'") && svg.contains(">0.3 s<"), "{svg}");
     }
 }
