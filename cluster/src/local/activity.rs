@@ -26,7 +26,7 @@ pub(crate) struct Activity {
     pub(crate) lacks_source: bool,
     /// Offers of snapshots are deferred until this time.
     pub(super) snapshots_from: Duration,
-    /// The requests per second in the last window.
+    /// The requests per second in the last window. It is rounded up or down, so that the sum over many groups is right.
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
@@ -136,10 +136,20 @@ impl Activities {
     /// load is significant.
     pub(crate) fn end_window(&mut self, length: Duration, bytes_step: u64, load_step: u64) {
         self.catch_up();
+
+        // Each group passes its rounding error on to the next. The status adds up only the leaders.
+        let mut carry_of_leaders = 0.5;
+        let mut carry_of_followers = 0.5;
+
         for group in std::mem::take(&mut self.busy) {
             let Some(activity) = self.groups.get_mut(&group) else { continue };
             let (requests, before) = (std::mem::take(&mut activity.requests), activity.load);
-            activity.load = (requests as f64 / length.as_secs_f64()) as u64;
+
+            let carry = if activity.leads { &mut carry_of_leaders } else { &mut carry_of_followers };
+            let load = requests as f64 / length.as_secs_f64() + *carry;
+            activity.load = load as u64;
+            *carry = load.fract();
+
             let has_changed =
                 (activity.written >= bytes_step) | (!std::mem::take(&mut activity.is_written) && activity.written > 0);
             activity.needs_measuring |= has_changed || activity.load.max(before) >= load_step;
@@ -326,6 +336,19 @@ mod tests {
     use super::*;
 
     const GROUP: GroupId = GroupId(3);
+
+    #[test]
+    fn the_small_loads_of_many_leaders_add_up() {
+        let mut activities = Activities::default();
+        for id in 0..480 {
+            let activity = Activity { leads: id % 2 == 0, requests: 4 + id % 2, ..Activity::default() };
+            activities.groups.insert(GroupId(id), activity);
+            activities.busy.insert(GroupId(id));
+        }
+        activities.end_window(Duration::from_secs(10), u64::MAX, u64::MAX);
+
+        assert_eq!(activities.led().into_iter().map(|group| activities.get(group).load).sum::<u64>(), 96);
+    }
 
     #[test]
     fn a_request_that_waits_for_an_election_wakes_when_a_leader_is_known() {
