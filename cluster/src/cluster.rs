@@ -459,7 +459,9 @@ impl Cluster {
         let cluster = backup::ClusterClient::new(&self.parts);
         let job = self.jobs.start(JobKind::Backup);
 
-        logged("write a backup", async move { backup::write(&cluster, &job, Box::new(writer)).await })
+        logged("write a backup", async move {
+            backup::announced(&cluster, &job, backup::write(&cluster, &job, Box::new(writer))).await
+        })
     }
 
     /// Resumes a backup without a file. This is not part of the supported API.
@@ -766,7 +768,9 @@ impl Cluster {
         let cluster = backup::ClusterClient::new(&self.parts);
         let job = self.jobs.start(JobKind::Backup);
 
-        logged("write a backup", async move { backup::write_file(&cluster, &job, path, earlier).await })
+        logged("write a backup", async move {
+            backup::announced(&cluster, &job, backup::write_file(&cluster, &job, path, earlier)).await
+        })
     }
 
     fn restore_input(&self, open: OpenInput) -> Operation<Result<Backup, BackupError>> {

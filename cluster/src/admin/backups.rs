@@ -3,7 +3,7 @@
 use super::reply::Reply;
 use super::report::{Table, job_progress};
 use crate::audit::logged;
-use crate::backup::{Backup, ClusterClient, JobKind, JobStatus, remote};
+use crate::backup::{Backup, ClusterClient, JobKind, JobStatus, announced, remote};
 use crate::cluster::Cluster;
 use crate::tasks::{Progress, Task};
 use futures_lite::FutureExt;
@@ -24,7 +24,7 @@ pub(super) async fn transfer(cluster: &Cluster, task: &Arc<Task>, kind: JobKind)
 
     let work = logged(format!("stream a {}", name(kind)), async move {
         match kind {
-            JobKind::Backup => remote::write(&access, &job, client).await,
+            JobKind::Backup => announced(&access, &job, remote::write(&access, &job, client)).await,
             JobKind::Restore => remote::restore(&access, &splitter, &job, client).await,
         }
     });

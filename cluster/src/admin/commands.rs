@@ -109,6 +109,7 @@ async fn run(cluster: &Cluster, command: Command, task: &Arc<Task>) -> Result<Re
         Command::PauseBalancing(is_paused) => done(cluster.pause_balancing(is_paused).await),
 
         Command::Keep(group, keeps) => done(cluster.keep_boundaries([&partition(group)?], keeps).await),
+        Command::Split(key) => partitions::split(cluster, key.into()).await,
         Command::Merge(group) => partitions::merge(cluster, group).await,
         Command::Verify(Some(group)) => partitions::verify_one(cluster, group).await,
         Command::Verify(None) => partitions::verify_all(cluster, task).await,

@@ -53,6 +53,7 @@ pub(super) fn show(cluster: &Cluster, target: &str, access: Access) -> Operation
 fn cluster_page(cluster: &Cluster, query: Query, access: Access) -> Operation<HttpResponse> {
     let health = cluster.node().health();
     let status = access.status(cluster);
+    let listen = cluster.parts.naming.unchecked_listen();
 
     Operation::new(async move {
         if let Err(error) = health.await {
@@ -60,7 +61,7 @@ fn cluster_page(cluster: &Cluster, query: Query, access: Access) -> Operation<Ht
         }
 
         let status = status.await;
-        let body = Page { status: &status, query: &query, access }.to_string();
+        let body = Page { status: &status, query: &query, access, listen }.to_string();
         HttpResponse { status: 200, content_type: "text/html; charset=utf-8", body }
     })
 }

@@ -38,6 +38,7 @@ pub mod client;
 mod backups;
 mod commands;
 mod inspection;
+mod keys;
 mod page;
 mod partitions;
 mod polls;

@@ -1,9 +1,10 @@
-//! The commands that merge and verify partitions.
+//! The commands that split, merge and verify partitions.
 
 use super::reply::Reply;
 use crate::cluster::Cluster;
 use crate::controller::Verification;
 use crate::error::OperationError;
+use crate::partition::Record;
 use crate::range::Descriptor;
 use crate::tasks::{Progress, Task};
 use bytes::Bytes;
@@ -29,6 +30,23 @@ pub(super) fn find(cluster: &Cluster, group: GroupId) -> Result<Descriptor, Repl
 fn find_key(cluster: &Cluster, key: &Bytes) -> Result<Descriptor, Reply> {
     let found = cluster.router.local().routes().descriptor_of(key).cloned();
     found.ok_or_else(|| Reply::new(503, "this node does not know all partitions yet; repeat the command"))
+}
+
+/// Succeeds if the boundary exists afterwards, so the command can be repeated after an unknown outcome.
+pub(super) async fn split(cluster: &Cluster, key: Bytes) -> Result<Reply, Reply> {
+    cluster.parts.catalog.with_current_view(|_, _| ()).await?;
+
+    let groups = &cluster.parts.views.groups;
+    let parent = groups.describe_key(&key, Record::is_serving, groups.context().request_timeout()).await?;
+    let group = parent.group();
+    if parent.descriptor.range.start == key {
+        return Ok(Reply::ok(format_args!("partition {group} already starts at that key")).with("partition", group.0));
+    }
+
+    let (_, child) = cluster.split(&parent.descriptor, key).await?;
+    let child = child.group;
+    Ok(Reply::ok(format_args!("partition {group} was split, and partition {child} starts at that key"))
+        .with("partition", child.0))
 }
 
 pub(super) async fn merge(cluster: &Cluster, group: GroupId) -> Result<Reply, Reply> {

@@ -15,6 +15,8 @@ use std::fmt;
 /// Maximum number of rows in the tables of partitions and of operations.
 const ROWS_MAX: usize = 50;
 
+pub(super) const UNKNOWN: &str = "Unknown";
+
 /// A table of plain text.
 pub(super) struct Table {
     pub(super) headings: Vec<&'static str>,
@@ -77,7 +79,7 @@ fn headline(status: &ClusterStatus) -> String {
         (true, false) => "is healthy, but has not settled yet",
     };
     let nodes = status.nodes.len();
-    let partitions = status.partitions.len();
+    let partitions = lower_bound(status.partitions.len() as u64, !status.is_partial, |count| count.to_string());
     let counts = format!("Nodes: {nodes}, partitions: {partitions}, replicas of each: {}.", replicas(status));
 
     let identity = status.identity.map(|identity| format!(" Identity: {identity}.")).unwrap_or_default();
@@ -113,9 +115,9 @@ fn node_table(status: &ClusterStatus) -> Table {
             printable(&node.spec.zone),
             special_state(node).unwrap_or("active").to_owned(),
             health(status, node),
-            node.replicas.to_string(),
-            node.leaders.to_string(),
-            size(node.usage.bytes),
+            lower_bound(node.replicas as u64, !status.is_partial, |count| count.to_string()),
+            lower_bound(node.leaders as u64, knows_leaders(status, node), |count| count.to_string()),
+            stored_bytes(status, node),
             cell(node.space.map(|space| format!("{} of {}", size(space.free), size(space.capacity)))),
             cell(catalog_role(status, node.spec.id)),
         ]
@@ -174,7 +176,7 @@ fn operation_table(status: &ClusterStatus) -> Table {
     let rows = operations.into_iter().take(ROWS_MAX).map(|operation| {
         [
             operation.group.to_string(),
-            operation.reason.to_string(),
+            status.purpose(operation),
             ids(&operation.targets),
             cell(progress(operation)),
             cell(operation.remaining.map(|time| format!("{} s", time.as_secs()))),
@@ -195,6 +197,24 @@ fn job_table(status: &ClusterStatus) -> Table {
 
 fn cell(value: Option<impl ToString>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+/// Formats a sum that may lack some of its terms. An unknown value must never look like zero.
+pub(super) fn lower_bound(sum: u64, is_complete: bool, format: fn(u64) -> String) -> String {
+    match sum {
+        _ if is_complete => format(sum),
+        0 => UNKNOWN.to_owned(),
+        _ => format!("≥ {}", format(sum)),
+    }
+}
+
+pub(super) fn stored_bytes(status: &ClusterStatus, node: &NodeStatus) -> String {
+    lower_bound(node.usage.bytes, !status.is_partial && !node.has_unmeasured_replica, size)
+}
+
+/// Whether the node's leaders and their load are known. Without the catalog, an unreachable node may still serve.
+pub(super) const fn knows_leaders(status: &ClusterStatus, node: &NodeStatus) -> bool {
+    !status.is_partial && (node.is_alive || status.catalog.is_reachable)
 }
 
 pub(super) fn first_key(partition: &PartitionStatus) -> String {

@@ -2,7 +2,7 @@
 
 use super::reply::Reply;
 use super::report::Table;
-use super::settings;
+use super::{keys, settings};
 use crate::config::NodeSpec;
 use crate::settings::SettingsChange;
 use raftyard_node::settings::HostPort;
@@ -28,6 +28,7 @@ const USAGE: &[(&str, &str)] = &[
     ("set NAME VALUE ...", "Change shared settings, as in: set split_bytes 1GiB down_after 10m"),
     ("balancing pause|resume", "Pause or resume the moves for balance, and automatic merges"),
     ("keep PARTITION on|off", "Keep the boundary at the start of a partition, or let it be merged"),
+    ("split KEY", r"Split a partition, so that a new one starts at the key. Write a space as \x20"),
     ("merge PARTITION", "Merge a partition with its right neighbour"),
     ("verify [PARTITION]", "Compare the replicas of one or all partitions, and quarantine those that differ"),
     ("replace-replica PARTITION NODE", "Discard a replica, and copy it again"),
@@ -74,6 +75,7 @@ pub(super) enum Command {
     Set(SettingsChange),
     PauseBalancing(bool),
     Keep(GroupId, bool),
+    Split(Vec<u8>),
     Merge(GroupId),
     Verify(Option<GroupId>),
     ReplaceReplica(GroupId, NodeId),
@@ -161,6 +163,7 @@ impl Command {
             ("settings", []) => Command::Settings,
             ("balancing", [switch]) => Command::PauseBalancing(choice(switch, "pause", "resume")?),
             ("keep", [partition, switch]) => Command::Keep(group(partition)?, choice(switch, "on", "off")?),
+            ("split", [key]) => Command::Split(keys::unescape(key.as_bytes())),
             ("merge", [partition]) => Command::Merge(group(partition)?),
             ("verify", [] | ["all"]) => Command::Verify(None),
             ("verify", [partition]) => Command::Verify(Some(group(partition)?)),
@@ -186,7 +189,8 @@ impl Command {
     pub(super) const fn is_long(&self) -> bool {
         matches!(
             self,
-            Command::Merge(_)
+            Command::Split(_)
+                | Command::Merge(_)
                 | Command::Verify(_)
                 | Command::Recover(_)
                 | Command::Backup
@@ -200,7 +204,8 @@ fn normalize(word: &str) -> String {
     word.to_lowercase().replace('_', "-")
 }
 
-fn find(name: &str) -> Option<&'static (&'static str, &'static str)> {
+/// Returns the usage and the purpose of a command.
+pub(super) fn find(name: &str) -> Option<&'static (&'static str, &'static str)> {
     USAGE.iter().find(|(usage, _)| usage.split(' ').next() == Some(name))
 }
 

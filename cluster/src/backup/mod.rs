@@ -3,6 +3,7 @@
 //! A backup is one file with a snapshot of every partition. Each snapshot is linearizable, so the backup contains
 //! every write that was acknowledged before it started. If it can, a backup takes all snapshots at one moment.
 
+mod announcing;
 mod checking;
 mod client;
 mod consistency;
@@ -22,6 +23,7 @@ mod slots;
 mod writing;
 
 pub use crate::job_status::{JobKind, JobStatus};
+pub(crate) use announcing::announced;
 pub(crate) use client::ClusterClient;
 pub use consistency::Consistency;
 pub(crate) use job::{Job, Jobs};

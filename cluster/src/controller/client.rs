@@ -313,6 +313,11 @@ impl CatalogClient {
         self.amend(Amendment::Compared(group, cleared)).await
     }
 
+    /// Adds the end of one of this node's backups to the events of the status.
+    pub(crate) fn handle_backup_end(&self, is_warning: bool, text: String) {
+        lock(&self.view).history.handle_backup_end(self.context.now(), is_warning, text);
+    }
+
     /// Starts the copy with the head that this node has bootstrapped.
     pub(super) fn handle_bootstrap(&self, head: Head) {
         lock(&self.view).head = Some(head);
@@ -337,7 +342,9 @@ impl CatalogClient {
         let mut view = lock(&self.view);
         let mut affected = BTreeSet::new();
 
-        view.history.handle_reply(leader, self.context.environment().timestamp());
+        let has_changed = view.version != version;
+        let fresh_for = self.context.poll_interval() * FRESH_FOR;
+        view.history.handle_reply(leader, self.context.environment().timestamp(), self.context.now(), fresh_for);
         record_events(&mut view, head.as_ref(), &alive, &notes);
 
         if let Some(head) = head {
@@ -364,6 +371,13 @@ impl CatalogClient {
         view.alive = alive;
         view.replicas_missing = replicas_missing;
         view.notes = notes;
+
+        if is_complete
+            && has_changed
+            && let View { head: Some(head), entries, history, .. } = &mut *view
+        {
+            history.handle_placement(head, entries);
+        }
 
         if is_complete && view.complete_at.replace(sent_at).is_none() {
             // The visits before the first complete poll have seen no placement.

@@ -1,11 +1,13 @@
 //! Derives recent events from the changes of this node's copy of the catalog. This module performs no I/O.
 
 use crate::catalog::{Entry, Head, Manifest, NodeRecord, NodeState, Restore};
-use crate::display::{ids, named_nodes};
+use crate::display::{duration, ids, named_nodes, printable};
 use crate::erased::OrderBy;
 use crate::partition::Members;
+use crate::range::map::RangeMap;
 use crate::settings::SharedSettings;
 use raftyard_node::NodeId;
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,6 +17,11 @@ use std::time::{Duration, SystemTime};
 const CLUSTER_EVENTS_MAX: usize = 60;
 /// Maximum number of events of partitions. A separate limit keeps a repair from displacing its own cause.
 const PARTITION_EVENTS_MAX: usize = 20;
+/// Maximum number of events of backups, which run regularly and must not displace the other events either.
+const BACKUP_EVENTS_MAX: usize = 10;
+
+/// A node has lost contact with the catalog once it has had no reply for this long. An election takes less time.
+pub(crate) const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A change of the cluster that a node has seen since its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,30 +35,83 @@ pub struct ClusterEvent {
     pub text: String,
 }
 
+/// The end of a backup, which only the node that has run it knows of. The names of the fields are part of the wire
+/// format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct BackupEvent {
+    /// The clocks of two nodes may differ, so a report has no time of day.
+    age: Duration,
+    is_warning: bool,
+    text: String,
+}
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
     /// The time of day of the poll that is being applied.
     now: Duration,
-    /// Both lists start with their newest event.
+    /// The lists start with their newest event.
     of_cluster: VecDeque<ClusterEvent>,
     of_partitions: VecDeque<ClusterEvent>,
+    /// The backups of this node, each with the time of its end on the monotonic clock.
+    of_backups: VecDeque<(Duration, BackupEvent)>,
+    /// When the last reply has arrived, on the monotonic clock.
+    replied_at: Option<Duration>,
+    /// The drained nodes that have no replicas left. It is `None` until the copy of the catalog is complete.
+    emptied: Option<BTreeSet<NodeId>>,
     manifest: Option<Arc<Manifest>>,
     leader: Option<NodeId>,
     silent: BTreeSet<NodeId>,
 }
 
 impl History {
-    /// Returns the events, the newest first.
-    pub(crate) fn events(&self) -> Vec<ClusterEvent> {
-        let mut events: Vec<_> = self.of_partitions.iter().chain(&self.of_cluster).cloned().collect();
+    /// Returns the events, the newest first. `backups` has the reports that the nodes have sent at the time `now`.
+    pub(crate) fn events(&self, backups: Vec<&BackupEvent>, now: SystemTime) -> Vec<ClusterEvent> {
+        let convert = |event: &BackupEvent| ClusterEvent {
+            time: now.checked_sub(event.age).unwrap_or(now),
+            is_warning: event.is_warning,
+            text: printable(&event.text),
+        };
+        let mut events: Vec<_> = backups.into_iter().map(convert).collect();
+        events.order_by_key(|event| Reverse(event.time));
+        events.truncate(BACKUP_EVENTS_MAX);
+
+        events.extend(self.of_partitions.iter().chain(&self.of_cluster).cloned());
         events.order_by_key(|event| Reverse(event.time));
         events
     }
 
-    /// Call this before the other methods, for each reply to a poll.
-    pub(super) fn handle_reply(&mut self, leader: NodeId, timestamp_micros: u64) {
-        self.now = Duration::from_micros(timestamp_micros);
+    /// Returns the events of this node's backups, for its report.
+    pub(super) fn backups(&self, now: Duration) -> Vec<BackupEvent> {
+        let with_age =
+            |(at, event): &(Duration, BackupEvent)| BackupEvent { age: now.saturating_sub(*at), ..event.clone() };
+        self.of_backups.iter().map(with_age).collect()
+    }
 
+    pub(super) fn handle_backup_end(&mut self, now: Duration, is_warning: bool, text: String) {
+        self.of_backups.push_front((now, BackupEvent { age: Duration::ZERO, is_warning, text }));
+        self.of_backups.truncate(BACKUP_EVENTS_MAX);
+    }
+
+    /// Dates the event back to the last reply. It is recorded when the contact returns, and until then only in the
+    /// copies that a status makes.
+    pub(super) fn handle_lost_contact(&mut self) {
+        if self.replied_at.is_some() {
+            self.record(true, "This node has lost contact with the catalog.".to_owned());
+        }
+    }
+
+    /// Call this before the other methods, for each reply to a poll. A reply is expected within `fresh_for`.
+    pub(super) fn handle_reply(&mut self, leader: NodeId, timestamp_micros: u64, now: Duration, fresh_for: Duration) {
+        let gap = self.replied_at.replace(now).map(|before| now.saturating_sub(before));
+        let absence = gap.filter(|gap| *gap > fresh_for.max(CONTACT_TIMEOUT));
+        if absence.is_some() {
+            self.handle_lost_contact();
+        }
+
+        self.now = Duration::from_micros(timestamp_micros);
+        if let Some(absence) = absence {
+            self.note(format!("The catalog is reachable again, after {}.", duration(absence)));
+        }
         if self.leader.replace(leader) != Some(leader) {
             self.note(format!("Node {leader} leads the catalog."));
         }
@@ -98,6 +158,18 @@ impl History {
         }
         if old.spec.address != new.spec.address {
             self.note(format!("Node {id} has a new address."));
+        }
+    }
+
+    /// Call this when a complete copy of the catalog has changed.
+    pub(super) fn handle_placement(&mut self, head: &Head, entries: &RangeMap<Entry>) {
+        let was_emptied = |id: &NodeId| self.emptied.as_ref().is_some_and(|emptied| emptied.contains(id));
+        let drained = head.nodes.iter().filter(|(_, node)| node.state == NodeState::Drained).map(|(id, _)| *id);
+        let emptied: BTreeSet<NodeId> = drained.filter(|id| was_emptied(id) || head.is_unused(*id, entries)).collect();
+
+        let Some(earlier) = self.emptied.replace(emptied.clone()) else { return };
+        for id in emptied.difference(&earlier) {
+            self.note(format!("The drain of node {id} is complete."));
         }
     }
 
@@ -208,7 +280,7 @@ mod tests {
         history.handle_head(&head(&[1]), &head(&[1, 2]));
         history.handle_contacts(&head(&[1, 2]), &[NodeId(1)]);
 
-        assert!(history.events().iter().all(|event| !event.is_warning));
+        assert!(history.events(Vec::new(), SystemTime::UNIX_EPOCH).iter().all(|event| !event.is_warning));
     }
 
     #[test]
@@ -221,7 +293,7 @@ mod tests {
             history.handle_entry(catalog.entries.values().next().unwrap(), &[]);
         }
 
-        let events = history.events();
+        let events = history.events(Vec::new(), SystemTime::UNIX_EPOCH);
         assert_eq!(events.len(), PARTITION_EVENTS_MAX + 1);
         assert_eq!(events[PARTITION_EVENTS_MAX].text, "Node 2 is silent.");
     }

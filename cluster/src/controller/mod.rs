@@ -45,6 +45,7 @@ mod write_behind;
 pub(crate) use client::CatalogClient;
 pub(crate) use discovery::Discovery;
 pub(crate) use first_partition::store_first_partition;
+pub(crate) use history::CONTACT_TIMEOUT;
 pub use history::ClusterEvent;
 pub(crate) use importer::{STREAMS_PER_NODE, WINDOW_CHUNKS};
 pub use integrity::Verification;

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The number of poll intervals for which the complaints of other nodes must last. They are common for a moment after a restart.
 const COMPLAINTS_COUNT_AFTER: u32 = 20;
 /// A node in maintenance is replaced after this many times `down_after`.
-const MAINTENANCE_FACTOR: u32 = 12;
+pub(crate) const MAINTENANCE_FACTOR: u32 = 12;
 /// A busy store excuses a replica that does not respond for at most this many times `down_after`.
 const BUSY_FACTOR: u32 = 12;
 /// A node must work for `down_after` divided by this number before its trouble is forgotten.

@@ -61,6 +61,7 @@ impl ClusterStatus {
             events: Vec::new(),
             node,
             time,
+            is_partial: false,
             has_diagnoses: false,
         }
     }
@@ -84,7 +85,11 @@ impl ClusterStatus {
         self.nodes = head.nodes.values().map(|node| sources.node(node)).collect();
         self.partitions = view.entries.values().map(|entry| sources.partition(entry)).collect();
         self.operations = listed.map(|operation| sources.with_progress(operation)).collect();
-        self.events = view.history.events();
+        self.is_partial = view.complete_at.is_none() && !view.entries.is_complete();
+
+        let reports = survey.into_iter().flat_map(|survey| survey.reports.values());
+        self.events = view.history.events(reports.flat_map(|report| &report.fields.backups).collect(), self.time);
+
         sources.describe_catalog(&mut self.catalog);
         self.add_up_replicas();
 
@@ -120,6 +125,7 @@ impl ClusterStatus {
                 let node = &mut self.nodes[index];
 
                 node.replicas += 1;
+                node.has_unmeasured_replica |= partition.usage.is_none();
                 node.usage.bytes = node.usage.bytes.saturating_add(usage.bytes);
                 if partition.leader == Some(voter.node) {
                     node.leaders += 1;
@@ -187,6 +193,7 @@ impl Sources<'_> {
             replicas: 0,
             leaders: 0,
             usage: Usage::default(),
+            has_unmeasured_replica: false,
         }
     }
 

@@ -49,9 +49,13 @@ impl Inputs {
         status.catalog.age = Some(Duration::ZERO);
 
         status.assemble(&self.view, &self.head, None, Some(&self.survey));
-        status.problems = problems::find(&status, &RequestFailures::new());
+        find_problems(&mut status);
         status
     }
+}
+
+pub(crate) fn find_problems(status: &mut ClusterStatus) {
+    status.problems = problems::find(status, &RequestFailures::new());
 }
 
 pub(crate) fn add_operations(status: &mut ClusterStatus, state: OperationState, count: usize) {

@@ -3,15 +3,14 @@
 use super::ClusterStatus;
 use super::problems::{self, RequestFailures};
 use crate::catalog::Head;
-use crate::controller::{CatalogClient, Discovery, Handles, Naming, Survey, View, survey_without_catalog, with_survey};
+use crate::controller::{
+    CONTACT_TIMEOUT, CatalogClient, Discovery, Handles, Naming, Survey, View, survey_without_catalog, with_survey,
+};
 use crate::error::RequestError;
 use crate::router::{Membership, NodeViews};
 use futures_lite::FutureExt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-
-/// A node reports its last known state once it has had no contact for this long. An election takes less time.
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) struct Gatherer {
     views: Arc<NodeViews>,

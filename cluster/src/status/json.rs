@@ -56,6 +56,7 @@ fn cluster(status: &ClusterStatus) -> Value {
         "time_unix_seconds": unix_seconds(status.time),
         "is_healthy": status.is_healthy(),
         "is_settled": status.is_settled,
+        "is_partial": status.is_partial,
         "is_restoring": status.is_restoring,
         "is_balancing_paused": status.is_balancing_paused,
         "is_waiting_for_nodes": status.is_waiting_for_nodes,
@@ -120,6 +121,7 @@ fn node(node: &NodeStatus) -> Value {
         "replicas_missing": node.replicas_missing,
         "leaders": node.leaders,
         "usage": node.usage,
+        "has_unmeasured_replica": node.has_unmeasured_replica,
         "space": node.space,
         "jobs": Value::from_iter(node.jobs.iter().map(job)),
     })

@@ -7,8 +7,10 @@ mod gathering;
 mod json;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod operations;
 mod problems;
 mod remedies;
+mod repairs;
 
 pub(crate) use gathering::Gatherer;
 pub use problems::{ClusterProblem, ProblemKind};
@@ -75,6 +77,9 @@ pub struct ClusterStatus {
     pub node: NodeId,
     /// When this status was created, according to the clock of the reporting node.
     pub time: SystemTime,
+    /// Whether `partitions` has only the partitions of the reporting node, which has restarted without the catalog. The
+    /// figures of the nodes then count only those partitions.
+    pub is_partial: bool,
     /// Whether the catalog's leader has replied with its diagnoses.
     has_diagnoses: bool,
 }
@@ -145,8 +150,10 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// The number of partitions that the node leads.
     pub leaders: usize,
-    /// The size of the node's `replicas`, and the current load of its `leaders`.
+    /// The size of the node's `replicas`, and the current load of its `leaders`. Unknown values count as zero.
     pub usage: Usage,
+    /// Whether `usage` lacks the size of some replica.
+    pub has_unmeasured_replica: bool,
 }
 
 /// A partition of a cluster.

@@ -1,8 +1,8 @@
 //! The list of a cluster's problems. The text, the JSON, the page, the metrics and the bindings only present this list.
 
 use super::remedies::{self, Remedy};
-use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus};
-use crate::catalog::NodeState;
+use super::{ClusterStatus, NodeStatus, PartitionProblem, PartitionStatus, repairs};
+use crate::catalog::{CATALOG, NodeState};
 use crate::display::{counted, duration, ids, named_nodes, printable};
 use crate::erased::{OrderBy, OrderedMap};
 use crate::quarantine::Divergence;
@@ -217,6 +217,7 @@ pub(super) fn find(status: &ClusterStatus, failures: &RequestFailures) -> Vec<Cl
     problems.extend(OperationState::ALL.into_iter().filter_map(|state| of_operations(status, state)));
     problems.extend(of_requests(failures));
 
+    repairs::advise(status, &mut problems);
     problems.order_by_key(|problem| problem.kind);
     problems
 }
@@ -404,12 +405,18 @@ fn stop(kind: ProblemKind, partition: &PartitionStatus) -> ClusterProblem {
 }
 
 fn of_operations(status: &ClusterStatus, state: OperationState) -> Option<ClusterProblem> {
-    let remedy = remedies::for_operation(state)?;
+    let mut remedy = remedies::for_operation(state)?;
     let stuck = status.operations.iter().filter(|own| own.reason <= OperationReason::Drain && own.state == state);
     let stuck: Vec<_> = stuck.collect();
 
     let first = stuck.first()?;
-    let mut text = format!("The operation \"{}\" of group {} is {}.", first.reason, first.group, state.description());
+    let group = if first.group == CATALOG { "the catalog".to_owned() } else { format!("partition {}", first.group) };
+    let mut text = format!("The operation \"{}\" of {group} is {}.", status.purpose(first), state.description());
+
+    if let Some(NodeStatus { spec, .. }) = status.node_held_by_its_zone(first) {
+        text += &format!(" Node {} is the only usable node of the zone {:?}.", spec.id, spec.zone);
+        remedy = remedies::ZONE;
+    }
 
     let limit = status.settings.fill_percent_max;
     let is_filled = |node: &&NodeStatus| node.space.is_some_and(|space| space.used_percent() as u64 >= limit);

@@ -44,6 +44,10 @@ pub(super) const RESTORING: Remedy = remedy(
     "If it was interrupted, run `restore FILE` again with the same backup, or delete all data with `cancel-restore`.",
 );
 pub(super) const OUTAGE: Remedy = remedy(OPERATIONS, "Bring the nodes back, or `remove` the lost nodes.");
+pub(super) const ZONE: Remedy = remedy(
+    OPERATIONS,
+    "A drain keeps the spread over zones. Repair or `add` a node in that zone, or give the zone up with `remove`.",
+);
 pub(super) const LACKS_COPY: Remedy =
     remedy(NODES, "Bring the unhealthy nodes back, or wait until the cluster has replaced their replicas.");
 
@@ -160,7 +164,7 @@ mod tests {
     #[test]
     fn every_command_in_an_advice_is_in_its_runbook() {
         let mut remedies = vec![NOT_MEMBER, NO_CATALOG, CUT_OFF, CATALOG_FIRST, RESTORING];
-        remedies.extend([IN_MAINTENANCE, LEAVING, REJECTED, UNREACHED]);
+        remedies.extend([IN_MAINTENANCE, LEAVING, REJECTED, UNREACHED, ZONE]);
         remedies.extend([Failing, Full, Lagging, Silent, Slow, Unreachable].map(for_condition));
         remedies
             .extend([Differs, DividesUnit, LacksCopy, NoLeader, NoMajority, NoSoundCopy, TooLarge].map(for_partition));

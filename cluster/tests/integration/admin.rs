@@ -12,7 +12,7 @@ const AUTHORIZATION: &str = "Bearer 0123456789abcdef";
 
 /// Returns the bodies of all responses that need no token.
 fn everything_shown(admin: &Admin, node: &Cluster, authorization: &str) -> String {
-    let paths = ["/", "/node", "/metrics", "/?from=1&to=2", "/?key=secret-key", "/?key=z"];
+    let paths = ["/", "/node", "/metrics", "/?start=3&sort=key", "/?key=secret-key", "/?key=z"];
     let commands = ["status", "list", "settled", "may-stop 1", "settings", "jobs", "help"];
     let bodies: Vec<_> = commands.iter().flat_map(|name| [(*name).to_owned(), format!("{name} --json")]).collect();
 
@@ -54,9 +54,12 @@ fn nothing_changes_without_the_token() {
     let changes = ["drain 1", "remove 1", "activate 1", "add 2 127.0.0.1:9", "address 1 127.0.0.1:9", "replicas 5"];
     let copies = ["--client backup", "--client restore", "cancel-backup 1", "cancel-restore --yes", "poll 1\n"];
     let repairs = ["create 1 a:1", "replace 1 2", "verify", "replace-replica 2 1", "merge 2", "set down_after 1s"];
-    for command in
-        changes.into_iter().chain(copies).chain(repairs).chain(["maintenance 1 on", "balancing pause", "keep 2 on"])
-    {
+    for command in changes.into_iter().chain(copies).chain(repairs).chain([
+        "maintenance 1 on",
+        "balancing pause",
+        "keep 2 on",
+        "split m",
+    ]) {
         let request = HttpRequest::new("POST", "/command", command.as_bytes());
         for header in ["", "Bearer", "Bearer ", "Bearer 0123456789abcde", TOKEN, "Basic 0123456789abcdef"] {
             assert_eq!(admin.respond(&nodes[0], request.with_authorization(header)).wait().status, 401, "{command}");

@@ -31,6 +31,8 @@ mod observed;
 mod old_copies;
 mod operations;
 mod pacing;
+#[cfg(feature = "metrics")]
+mod page;
 mod partitioned_node;
 mod pressure;
 mod progress;

@@ -46,7 +46,7 @@ fn write_operations(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Resul
 
     let mut running: Vec<_> = status.operations.iter().filter(|own| own.state == OperationState::Running).collect();
     running.sort_by_key(|operation| operation.reason);
-    running.into_iter().take(ROWS_MAX).try_for_each(|operation| write_running(f, operation))
+    running.into_iter().take(ROWS_MAX).try_for_each(|operation| write_running(f, status, operation))
 }
 
 /// All operations that wait for the same reason share one line.
@@ -56,16 +56,17 @@ fn write_waiting(f: &mut Formatter<'_>, status: &ClusterStatus, state: Operation
 
     let tone = if state == OperationState::Queued { Tone::Info } else { Tone::Warning };
     let count = badge(tone, thousands(status.operation_count(state) as u64));
-    writeln!(f, "<li><span>{count} {}</span><small>most urgent: {}</small>", state.description(), first.reason)
+    writeln!(f, "<li><span>{count} {}</span><small>most urgent: {}</small>", state.description(), status.purpose(first))
 }
 
-fn write_running(f: &mut Formatter<'_>, operation: &OperationStatus) -> fmt::Result {
+fn write_running(f: &mut Formatter<'_>, status: &ClusterStatus, operation: &OperationStatus) -> fmt::Result {
+    let purpose = status.purpose(operation);
     match operation.group {
-        CATALOG => write!(f, "<li><span><strong>Catalog</strong>: {}", operation.reason)?,
-        group => write!(f, "<li><span><strong>Partition {group}</strong>: {}", operation.reason)?,
+        CATALOG => write!(f, "<li><span><strong>Catalog</strong>: {purpose}")?,
+        group => write!(f, "<li><span><strong>Partition {group}</strong>: {purpose}")?,
     }
     if !operation.targets.is_empty() {
-        write!(f, " → {}", named_nodes(&operation.targets))?;
+        write!(f, ", to {}", named_nodes(&operation.targets))?;
     }
     if operation.failures > 0 {
         write!(f, " {}", badge(Tone::Warning, counted(operation.failures as usize, "failed attempt")))?;

@@ -76,6 +76,10 @@ pub(super) fn bar(tone: Tone, part: u64, whole: u64) -> String {
     format!(r#"<div class="bar {tone}"><i style="width:{}%"></i></div>"#, percent(part, whole))
 }
 
+pub(super) fn rate(per_second: u64) -> String {
+    thousands(per_second) + "/s"
+}
+
 /// Rounds up, so that a small value stays visible.
 pub(super) fn percent(part: u64, whole: u64) -> u128 {
     (u128::from(part) * 100).div_ceil(whole.max(1).into()).min(100)
@@ -84,10 +88,11 @@ pub(super) fn percent(part: u64, whole: u64) -> u128 {
 /// Writes a table whose cells are HTML.
 pub(super) fn write_table<const N: usize>(
     f: &mut Formatter<'_>,
+    class: &str,
     headings: [&str; N],
     rows: impl IntoIterator<Item = [String; N]>,
 ) -> fmt::Result {
-    write!(f, r#"<div class="scroll"><table><thead><tr><th>{}<tbody>"#, headings.join("<th>"))?;
+    write!(f, r#"<div class="scroll"><table class="{class}"><thead><tr><th>{}<tbody>"#, headings.join("<th>"))?;
     for row in rows {
         writeln!(f, "<tr><td>{}", row.join("<td>"))?;
     }

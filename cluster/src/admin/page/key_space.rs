@@ -1,11 +1,12 @@
 //! A picture of the partitions in the order of their keys. If there are too many, a column shows the extremes of
 //! several neighbours, so that a single hot or failed partition stays visible. Each column links to its partitions.
 
-use super::html::{Text, Tone, percent};
+use super::html::{Text, Tone, percent, rate};
+use super::labels::Labels;
 use super::partitions;
-use crate::admin::privacy::first_key;
-use crate::catalog::Usage;
-use crate::display::{counted, quoted_key};
+use super::query::Selection;
+use crate::admin::report::UNKNOWN;
+use crate::display::counted;
 use crate::status::{PartitionStatus, ProblemKind};
 use raftyard_node::notation::{size, thousands};
 use std::fmt::{self, Formatter};
@@ -18,47 +19,59 @@ const LABELS_MAX: usize = 8;
 const LEGEND: &str = r#"<p class="legend"><span class="good">healthy</span> <span class="info">moving</span>
 <span class="warning">needs attention</span> <span class="critical">unavailable</span></p>"#;
 
-/// `window` has the positions of the partitions to show, and `found` is the position of a search's result.
-pub(super) fn write(
-    f: &mut Formatter<'_>,
-    all: &[PartitionStatus],
-    window: Range<usize>,
-    found: Option<usize>,
-) -> fmt::Result {
-    let shown = &all[window.clone()];
+/// The largest size and the highest load of some partitions. Each is `None` if it is unknown for all of them.
+#[derive(Clone, Copy)]
+struct Peak {
+    bytes: Option<u64>,
+    load: Option<u64>,
+}
+
+/// `is_partial` means that the node knows only some partitions.
+pub(super) fn write(f: &mut Formatter<'_>, selection: &Selection<'_>, is_partial: bool) -> fmt::Result {
+    let Selection { window, .. } = selection;
+    let shown = selection.shown();
     if shown.is_empty() {
         return Ok(());
     }
 
     let per_column = shown.len().div_ceil(COLUMNS_MAX);
     let scale = peak(shown);
+    let up_to = |value: Option<String>| value.map_or(UNKNOWN.to_owned(), |value| format!("up to {value}"));
 
     f.write_str(r#"<section id="keys"><h2>Key space</h2><div class="card">"#)?;
-    write_caption(f, all.len(), &window, per_column)?;
-    write!(f, r#"<div class="chart"><div class="scale"><p>Size <small>up to {}</small>"#, size(scale.bytes))?;
-    write!(f, r#"<p>Load <small>up to {}/s</small><p>State</div><div class="columns">"#, thousands(scale.load))?;
+    write_caption(f, selection, per_column, is_partial)?;
+    write!(f, r#"<div class="chart"><div class="scale"><p>Size <small>{}</small>"#, up_to(scale.bytes.map(size)))?;
+    write!(f, r#"<p>Load <small>{}</small><p>State</div><div class="columns">"#, up_to(scale.load.map(rate)))?;
 
+    let labels = Labels::new(shown.iter().step_by(per_column));
     for start in window.clone().step_by(per_column) {
-        let positions = start..window.end.min(start + per_column);
-        let is_found = found.is_some_and(|position| positions.contains(&position));
-        write_column(f, all, positions, scale, is_found)?;
+        write_column(f, selection, start..window.end.min(start + per_column), scale, &labels)?;
     }
 
     f.write_str("</div>")?;
     write_labels(f, shown, per_column)?;
     f.write_str("</div>")?;
 
-    partitions::write_list(f, shown)?;
+    partitions::write_list(f, selection)?;
     f.write_str("</div></section>")
 }
 
-fn write_caption(f: &mut Formatter<'_>, total: usize, window: &Range<usize>, per_column: usize) -> fmt::Result {
+fn write_caption(f: &mut Formatter<'_>, selection: &Selection<'_>, per_column: usize, is_partial: bool) -> fmt::Result {
+    let total = selection.all.len();
+    let shown = selection.window.len();
+
     f.write_str(r#"<div class="caption"><p>"#)?;
-    if window.len() < total {
-        write!(f, r#"<a href="?#keys">Show all</a> · {} of "#, thousands(window.len() as u64))?;
+    if shown < total {
+        write!(f, "<a {}>Show all</a> · {} of ", selection.href(0..total, selection.order), thousands(shown as u64))?;
     }
 
     write!(f, "{} in key order.", counted(total, "partition"))?;
+    if is_partial {
+        f.write_str(" The cluster has more partitions, which this node does not know.")?;
+    }
+    if selection.has_widened {
+        f.write_str(" A partition at the edge of the selection no longer exists, so the picture has more keys.")?;
+    }
     if per_column > 1 {
         write!(f, " A column shows the largest, the busiest and the worst of {per_column}. Select it to zoom in.")?;
     }
@@ -67,13 +80,13 @@ fn write_caption(f: &mut Formatter<'_>, total: usize, window: &Range<usize>, per
 
 fn write_column(
     f: &mut Formatter<'_>,
-    all: &[PartitionStatus],
+    selection: &Selection<'_>,
     positions: Range<usize>,
-    scale: Usage,
-    is_found: bool,
+    scale: Peak,
+    labels: &Labels<'_>,
 ) -> fmt::Result {
-    let partitions = &all[positions.clone()];
-    let Usage { bytes, load } = peak(partitions);
+    let partitions = &selection.all[positions.clone()];
+    let Peak { bytes, load } = peak(partitions);
 
     let worst = partitions.iter().filter_map(|own| own.problem).min_by_key(|problem| ProblemKind::from(*problem));
     let (tone, state) = match worst {
@@ -86,35 +99,41 @@ fn write_column(
         [only] => format!("Partition {}", only.descriptor.group),
         _ => counted(partitions.len(), "partition"),
     };
-    let from = first_key(&partitions[0]).map(|key| format!(" from {}", quoted_key(key))).unwrap_or_default();
-    let title = format!("{name}{from}: {}, {}/s, {state}", size(bytes), thousands(load));
+    let from = labels.get(&partitions[0]).map(|key| format!(" from {key}")).unwrap_or_default();
+    let size = bytes.map_or("size unknown".to_owned(), size);
+    let rate = load.map_or("load unknown".to_owned(), rate);
 
-    let Range { start, end } = positions;
-    let mark = if is_found { " found" } else { "" };
-    write!(f, r#"<a class="{tone}{mark}" href="?from={start}&amp;to={end}#keys" title="{}">"#, Text::sentence(&title))?;
+    let title = format!("{name}{from}: {size}, {rate}, {state}");
+    let mark = if selection.found.is_some_and(|position| positions.contains(&position)) { " found" } else { "" };
+    let href = selection.href(positions, selection.order);
+    write!(f, r#"<a class="{tone}{mark}" {href} title="{}">"#, Text::sentence(&title))?;
 
-    for height in [percent(bytes, scale.bytes), percent(load, scale.load)] {
-        write!(f, r#"<i style="height:{height}%"></i>"#)?;
+    for (value, scale) in [(bytes, scale.bytes), (load, scale.load)] {
+        match value.zip(scale) {
+            Some((value, scale)) => write!(f, r#"<i style="height:{}%"></i>"#, percent(value, scale))?,
+            None => f.write_str(r#"<i class="unknown"></i>"#)?,
+        }
     }
     writeln!(f, "</a>")
 }
 
 /// Each label starts below the first of its columns.
 fn write_labels(f: &mut Formatter<'_>, shown: &[PartitionStatus], per_column: usize) -> fmt::Result {
-    let columns_per_label = shown.len().div_ceil(per_column).div_ceil(LABELS_MAX);
+    let per_label = per_column * shown.len().div_ceil(per_column).div_ceil(LABELS_MAX);
+    let labels = Labels::new(shown.iter().step_by(per_label));
 
     f.write_str(r#"<div class="labels">"#)?;
-    for partitions in shown.chunks(per_column * columns_per_label) {
+    for partitions in shown.chunks(per_label) {
         let columns = partitions.len().div_ceil(per_column);
-        let key = first_key(&partitions[0]).map(quoted_key).unwrap_or_default();
-        write!(f, r#"<code style="flex:{columns}">{}</code>"#, Text::name(&key))?;
+        let key = labels.get(&partitions[0]).unwrap_or_default();
+        write!(f, r#"<code style="flex:{columns}">{}</code>"#, Text::sentence(key))?;
     }
     f.write_str("</div>")
 }
 
-fn peak(partitions: &[PartitionStatus]) -> Usage {
-    Usage {
-        bytes: partitions.iter().filter_map(|partition| Some(partition.usage?.bytes)).max().unwrap_or(0),
-        load: partitions.iter().map(|partition| partition.current_load).max().unwrap_or(0),
+fn peak(partitions: &[PartitionStatus]) -> Peak {
+    Peak {
+        bytes: partitions.iter().filter_map(|partition| Some(partition.usage?.bytes)).max(),
+        load: partitions.iter().filter_map(|partition| partition.leader.map(|_| partition.current_load)).max(),
     }
 }

@@ -5,7 +5,9 @@
 
 mod activity;
 mod html;
+mod joining;
 mod key_space;
+mod labels;
 mod nodes;
 mod partitions;
 mod query;
@@ -19,6 +21,7 @@ use super::privacy::Access;
 use crate::status::ClusterStatus;
 use html::Text;
 use std::fmt::{self, Formatter};
+use std::net::SocketAddr;
 
 const STYLE: &str = include_str!("page.css");
 /// The server's page has the same script.
@@ -30,7 +33,7 @@ const TOKEN_FORM: &str = r#"<form id="token"><input type="password" aria-label="
  pattern="[ -~]*" autocomplete="off"><button>Show keys</button></form>"#;
 
 const HEAD: &str = r#"<!doctype html>
-<html lang="en" data-interval-ms="5000" data-timeout-ms="20000">
+<html lang="en" data-timeout-ms="20000">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <meta http-equiv="content-security-policy" content="default-src 'none'; style-src 'unsafe-inline';
@@ -43,6 +46,8 @@ pub(super) struct Page<'a> {
     pub(super) status: &'a ClusterStatus,
     pub(super) query: &'a Query,
     pub(super) access: Access,
+    /// Where the node listens for other nodes, if it has not entered a cluster yet.
+    pub(super) listen: Option<SocketAddr>,
 }
 
 impl fmt::Display for Page<'_> {
@@ -70,32 +75,32 @@ impl Page<'_> {
             r##"<header><a class="brand" href="?">Raftyard</a>
 <form role="search" action="#"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
  autocapitalize="off" placeholder="Find a key's partition, such as user/42 or \x00\xff"><button>Find</button></form>
-{token_form}<nav><a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
+{token_form}<nav><small id="updated"></small>
+<a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
             Text::long(typed),
             self.status.node
         )
     }
 
     fn write_sections(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Page { status, query, access } = *self;
-        let found = query.find(&status.partitions);
+        let Page { status, query, access, listen } = *self;
+        let selection = query.select(&status.partitions, access == Access::Granted);
 
         summary::write_headline(f, status)?;
         match (access, &query.key) {
-            (Access::Granted, Some(key)) => partitions::write_search_result(f, status, key, found)?,
+            (Access::Granted, Some(key)) => partitions::write_search_result(f, &selection, key)?,
             (Access::Granted, None) => {}
             (Access::NeedsToken, _) => write_hidden_note(f, "Enter the token to see them.")?,
             (Access::Unavailable, _) => write_hidden_note(f, "Restart the node with a token to see them.")?,
         }
         summary::write_problems(f, status)?;
         if status.nodes.is_empty() {
-            return Ok(());
+            return joining::write(f, status, listen);
         }
 
-        let window = query.window(status.partitions.len());
         partitions::write_quarantined(f, status)?;
         nodes::write(f, status)?;
-        key_space::write(f, &status.partitions, window, found)?;
+        key_space::write(f, &selection, status.is_partial)?;
         activity::write(f, status)?;
         summary::write_footer(f, status)
     }

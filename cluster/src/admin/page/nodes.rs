@@ -1,6 +1,6 @@
 //! A card for each node, grouped by zone.
 
-use super::html::{Text, Tone, badge, bar};
+use super::html::{Text, Tone, badge, bar, rate};
 use crate::admin::report;
 use crate::display::duration;
 use crate::status::{ClusterStatus, NodeStatus};
@@ -46,7 +46,7 @@ fn write_card(
     quarantined: Option<u64>,
 ) -> fmt::Result {
     let id = node.spec.id;
-    let tone = tone(node);
+    let tone = tone(status, node);
     let since = node.unhealthy_for.map(|time| format!(" · {}", duration(time))).unwrap_or_default();
     let health = badge(tone, report::health(status, node) + &since);
 
@@ -56,19 +56,23 @@ fn write_card(
     write!(f, r#"<article id="node-{id}" class="card {tone}"><h4>Node {id} {health}</h4>"#)?;
     write!(f, "<p><code>{}</code> {}</p>", Text::name(&node.address()), badges.join(" "))?;
 
-    let replicas = thousands(node.replicas as u64);
-    let leaders = thousands(node.leaders as u64);
+    let knows_leaders = report::knows_leaders(status, node);
+    let replicas = report::lower_bound(node.replicas as u64, !status.is_partial, thousands);
+    let leaders = report::lower_bound(node.leaders as u64, knows_leaders, thousands);
+    let load = report::lower_bound(node.usage.load, knows_leaders, rate);
     write!(f, "<dl><dt>Replicas<dd>{replicas}<dt>Leaders<dd>{leaders}")?;
-    write!(f, "<dt>Data<dd>{}<dt>Load<dd>{}/s</dl>", size(node.usage.bytes), thousands(node.usage.load))?;
+    write!(f, "<dt>Data<dd>{}<dt>Load<dd>{load}</dl>", report::stored_bytes(status, node))?;
 
     write_space(f, status, node)?;
     writeln!(f, "<p>{}</p></article>", Text::name(&versions(node)))
 }
 
-const fn tone(node: &NodeStatus) -> Tone {
+fn tone(status: &ClusterStatus, node: &NodeStatus) -> Tone {
+    let is_named = status.problems.iter().any(|problem| problem.node == Some(node.spec.id));
+
     if !node.condition.is_working() {
         Tone::Critical
-    } else if node.problem.is_some() || node.is_down {
+    } else if is_named || node.is_down {
         Tone::Warning
     } else if node.condition.is_busy() {
         Tone::Info

@@ -1,7 +1,7 @@
 //! The cluster's state, its totals and its problems.
 
 use super::html::{Text, Tone, badge, write_remainder};
-use crate::admin::report;
+use crate::admin::report::{self, UNKNOWN, lower_bound};
 use crate::display::{counted, duration, ids};
 use crate::status::{ClusterProblem, ClusterStatus, ProblemKind};
 use raftyard_node::notation::{size, thousands};
@@ -17,8 +17,10 @@ pub(super) fn state(status: &ClusterStatus) -> (Tone, &'static str) {
         Some(ProblemKind::NotMember) => (Tone::Critical, "Not in a cluster"),
         Some(ProblemKind::NoCatalog) => (Tone::Critical, "Catalog unreachable"),
         Some(ProblemKind::Restoring) => (Tone::Critical, "Restoring a backup"),
-        Some(ProblemKind::RequestsFail) => (Tone::Critical, "Requests fail"),
-        Some(kind) if kind.is_critical() => (Tone::Critical, "Partitions unavailable"),
+        Some(ProblemKind::Stopped | ProblemKind::NoMajority | ProblemKind::NoSoundCopy | ProblemKind::NoLeader) => {
+            (Tone::Critical, "Partitions unavailable")
+        }
+        Some(kind) if kind.is_critical() => (Tone::Critical, "Requests fail"),
         Some(_) => (Tone::Warning, "Serving, but needs attention"),
     }
 }
@@ -54,8 +56,12 @@ fn write_counts(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {
     let problems = status.partitions.iter().filter_map(|partition| partition.problem);
     let failing = problems.filter(|problem| ProblemKind::from(*problem).is_critical()).count();
     let serving = if status.is_restoring { 0 } else { status.partitions.len() - failing };
-    let value = share(serving, status.partitions.len(), Tone::Critical);
-    write_total(f, "Serving partitions", &value, &format!("replicas of each: {}", report::replicas(status)))?;
+    if status.is_partial {
+        write_total(f, "Serving partitions", UNKNOWN, "this node knows only its own")?;
+    } else {
+        let value = share(serving, status.partitions.len(), Tone::Critical);
+        write_total(f, "Serving partitions", &value, &format!("replicas of each: {}", report::replicas(status)))?;
+    }
 
     let catalog = &status.catalog;
     let available = catalog.voters.iter().filter(|node| !catalog.unavailable.contains(node)).count();
@@ -71,8 +77,15 @@ fn write_usage(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {
     let load = status.nodes.iter().map(|node| node.usage.load).fold(0, u64::saturating_add);
     let stored = status.nodes.iter().map(|node| node.usage.bytes).fold(0, u64::saturating_add);
 
-    write_total(f, "Data", &size(bytes), &format!("{} in all replicas", size(stored)))?;
-    write_total(f, "Load", &thousands(load), "requests per second")
+    let knows_sizes = !status.is_partial && status.partitions.iter().all(|partition| partition.usage.is_some());
+    let knows_loads = status.nodes.iter().all(|node| report::knows_leaders(status, node));
+
+    let note = match stored {
+        0 if !knows_sizes => "this node has no measurement".to_owned(),
+        _ => format!("{} in all replicas", lower_bound(stored, knows_sizes, size)),
+    };
+    write_total(f, "Data", &lower_bound(bytes, knows_sizes, size), &note)?;
+    write_total(f, "Load", &lower_bound(load, knows_loads, thousands), "requests per second")
 }
 
 /// The value has the colour `tone` unless it is complete.
@@ -98,24 +111,41 @@ pub(super) fn write_problems(f: &mut Formatter<'_>, status: &ClusterStatus) -> f
     let shown: Vec<_> = kinds.flat_map(|problems| problems.iter().take(PROBLEMS_PER_KIND_MAX)).collect();
 
     write!(f, r#"<section id="problems"><h2>{}</h2><ul class="card">"#, counted(status.problems.len(), "problem"))?;
-    shown.iter().try_for_each(|problem| write_problem(f, problem))?;
+    for (index, problem) in shown.iter().enumerate() {
+        let is_advice_new = shown[..index].iter().all(|earlier| earlier.advice != problem.advice);
+        write_problem(f, problem, is_advice_new)?;
+    }
     f.write_str("</ul>")?;
 
     write_remainder(f, status.problems.len(), shown.len())?;
     f.write_str("</section>")
 }
 
-fn write_problem(f: &mut Formatter<'_>, problem: &ClusterProblem) -> fmt::Result {
+fn write_problem(f: &mut Formatter<'_>, problem: &ClusterProblem, is_advice_new: bool) -> fmt::Result {
     let tone = Tone::of(problem.kind);
-    write!(f, "<li>{}<div><strong>{}</strong><p>", badge(tone, tone), Text::sentence(&problem.text))?;
+    write!(f, "<li>{}<div><strong>", badge(tone, tone))?;
+    write_with_commands(f, &problem.text)?;
+    f.write_str("</strong>")?;
 
-    for (part, is_command) in problem.advice.split('`').zip([false, true].into_iter().cycle()) {
+    if is_advice_new {
+        f.write_str("<p>")?;
+        write_with_commands(f, &problem.advice)?;
+        write!(f, " <small>{}</small>", problem.runbook)?;
+    }
+    writeln!(f, "</div>")
+}
+
+/// Turns the backticks around commands into markup.
+fn write_with_commands(f: &mut Formatter<'_>, text: &str) -> fmt::Result {
+    let escaped = Text::sentence(text).to_string();
+
+    for (part, is_command) in escaped.split('`').zip([false, true].into_iter().cycle()) {
         match is_command {
-            true => write!(f, "<kbd>{}</kbd>", Text::sentence(part))?,
-            false => write!(f, "{}", Text::sentence(part))?,
+            true => write!(f, "<kbd>{part}</kbd>")?,
+            false => f.write_str(part)?,
         }
     }
-    writeln!(f, " <small>{}</small></div>", problem.runbook)
+    Ok(())
 }
 
 pub(super) fn write_footer(f: &mut Formatter<'_>, status: &ClusterStatus) -> fmt::Result {

@@ -56,6 +56,12 @@ impl Naming {
         self.addresses.name(node)
     }
 
+    /// Returns where this node listens, until it has read the catalog.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn unchecked_listen(&self) -> Option<SocketAddr> {
+        self.addresses.unchecked_listen()
+    }
+
     pub(crate) async fn add_node(&self, spec: NodeSpec) -> Result<(), OperationError> {
         match spec.name.clone() {
             Some(name) => self.add_named(spec.without_name(), &name).await,

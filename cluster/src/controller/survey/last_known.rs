@@ -43,6 +43,7 @@ fn last_view(catalog: &CatalogClient, local: &LocalGroups) -> View {
     };
     view.notes.nodes = known.notes.nodes.clone();
     drop(known);
+    view.history.handle_lost_contact();
 
     if view.complete_at.is_none() {
         // The node has not read the catalog since its start, so only its store knows any partitions.

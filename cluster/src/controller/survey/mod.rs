@@ -8,6 +8,7 @@ pub(crate) use last_known::survey_without_catalog;
 pub(super) use node_report::NodeReporter;
 
 use super::client::CatalogClient;
+use super::history::BackupEvent;
 use super::integrity::list_doubts;
 use super::messages::{Briefing, Message, take_message};
 use super::view::View;
@@ -84,7 +85,9 @@ pub(crate) struct NodeReport {
 /// The tagged fields of a [`NodeReport`]. A field has its default value if the sender's release lacks the field.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ReportFields {}
+pub(crate) struct ReportFields {
+    pub(crate) backups: Vec<BackupEvent>,
+}
 
 /// The voters that run, but are behind in their logs or in applying them.
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -42,6 +42,7 @@ impl NodeReporter {
 
     pub(in crate::controller) fn report(&self) -> NodeReport {
         let Vitals { storage, space, .. } = self.watchdog.vitals();
+        let backups = self.catalog.view().history.backups(self.catalog.context().now());
 
         NodeReport {
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -53,7 +54,7 @@ impl NodeReporter {
             receiving: self.local.received_bytes().into_iter().take(LISTED_MAX).collect(),
             installed: self.learners_with_data(),
             jobs: (self.list_jobs)().into_iter().take(LISTED_MAX).collect(),
-            fields: ReportFields {},
+            fields: ReportFields { backups },
         }
     }
 
