@@ -5,7 +5,7 @@ use super::{UNAUTHORIZED, UNAVAILABLE, previous_release};
 use raftyard_cluster::admin::client::{Response, proof};
 use raftyard_terminal::text_file;
 use serde_json::Value;
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 /// A command that needs no token, and whose reply identifies the handler.
@@ -30,8 +30,20 @@ impl Handler {
         Ok(Handler { http, token: token_file.map(read_token).transpose()?, login: None })
     }
 
-    /// The error has the kind `NotConnected` if the node may only be down for the moment.
+    /// The error has the kind `NotConnected` if the node may only be down for the moment, and the kind `TimedOut` if
+    /// the outcome is unknown.
     pub(super) fn post(&mut self, body: &[u8], is_repeatable: bool, limit: Limit<'_>) -> io::Result<Response> {
+        self.exchange(body, is_repeatable, limit).map_err(|error| {
+            if error.kind() != ErrorKind::TimedOut {
+                return error;
+            }
+
+            let advice = "check with the command status whether a change has taken effect";
+            io::Error::new(ErrorKind::TimedOut, format!("the outcome is unknown, because {error}; {advice}"))
+        })
+    }
+
+    fn exchange(&mut self, body: &[u8], is_repeatable: bool, limit: Limit<'_>) -> io::Result<Response> {
         if self.login.is_none()
             && let Some(unavailable) = self.identify(limit)?
         {
@@ -63,7 +75,14 @@ impl Handler {
 
     /// Learns how the handler expects the client to authenticate. Returns the response if the program is still starting.
     fn identify(&mut self, limit: Limit<'_>) -> io::Result<Option<Response>> {
-        let response = self.http.post(PROBE, None, false, limit)?;
+        let response = self.http.post(PROBE, None, false, limit).map_err(|error| {
+            if error.kind() != ErrorKind::TimedOut {
+                return error;
+            }
+
+            let advice = "the command has had no effect, so check the port and --tls-ca, and repeat it";
+            io::Error::new(ErrorKind::NotConnected, format!("{error}; {advice}"))
+        })?;
         if response.status == UNAVAILABLE {
             return Ok(Some(response));
         }
@@ -105,4 +124,57 @@ fn read_token(file: &Path) -> io::Result<String> {
         return Err(io::Error::other("the token file must contain one line of printable ASCII characters"));
     }
     Ok(token)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partitions::http::Endpoint;
+    use std::io::{BufRead, BufReader, Read, Write};
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    const HELP: (u16, &str) = (200, r#"{"commands":[{"usage":"","purpose":""}],"audience":""}"#);
+
+    /// Sends a command to a server that has these responses, in plain text.
+    fn post_with_responses(responses: &[(u16, &str)]) -> io::Result<Response> {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = Endpoint::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+        let mut handler = Handler::new(HttpClient::new(endpoint, None).unwrap(), None).unwrap();
+
+        let serve = || {
+            for ((status, body), socket) in responses.iter().zip(listener.incoming()) {
+                let mut reader = BufReader::new(socket.unwrap());
+                let head: Vec<_> =
+                    reader.by_ref().lines().map_while(Result::ok).take_while(|own| !own.is_empty()).collect();
+                let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+                reader.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
+
+                let headers = format!("content-type: text/plain\r\ncontent-length: {}", body.len());
+                write!(reader.get_mut(), "HTTP/1.1 {status} Done\r\n{headers}\r\n\r\n{body}").unwrap();
+            }
+        };
+
+        std::thread::scope(|scope| {
+            scope.spawn(serve);
+            handler.post(b"remove 4", false, Limit { timeout: Duration::MAX, is_interrupted: &|| false })
+        })
+    }
+
+    #[test]
+    fn a_proxy_that_gives_up_on_a_command_leaves_its_outcome_unknown() {
+        for response in [(504, "too slow\n"), (502, "bad gateway\n"), (408, "idle"), (503, "the node has reset")] {
+            let error = post_with_responses(&[HELP, response]).unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::TimedOut, "{response:?}");
+            assert!(error.to_string().starts_with("the outcome is unknown"), "{error}");
+        }
+
+        assert_eq!(post_with_responses(&[HELP, (503, "no leader\n")]).unwrap().status, UNAVAILABLE);
+    }
+
+    #[test]
+    fn a_command_that_was_never_sent_has_had_no_effect() {
+        let error = post_with_responses(&[(504, "too slow")]).unwrap_err();
+        assert!(error.kind() == ErrorKind::NotConnected && error.to_string().contains("no effect"), "{error}");
+    }
 }

@@ -100,7 +100,7 @@ impl HttpClient {
     }
 
     /// Sends a request with a bearer credential. The error has the kind `NotConnected` if the node may only be down for
-    /// the moment.
+    /// the moment, and the kind `TimedOut` if the request may have had an effect.
     pub(super) fn post(
         &mut self,
         body: &[u8],
@@ -144,16 +144,17 @@ impl HttpClient {
         let failed = |error: hyper::Error| if error.is_parse() { self.no_handler() } else { self.no_reply(&error) };
         let (head, body) = sender.send_request(request).await.map_err(failed)?.into_parts();
         let body = Limited::new(body, REPLY_BYTES_MAX).collect().await.map_err(|error| self.no_reply(&error))?;
+        let body = body.to_bytes();
 
         let kind = head.headers.get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let is_text = kind.starts_with(b"text/plain") || kind.starts_with(b"application/json");
-        if !is_text && head.status.is_server_error() {
+        if is_from_proxy(head.status, is_text, &body) {
             return Err(self.no_reply(&head.status));
         } else if !is_text || [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&head.status) {
             return Err(self.no_handler());
         }
 
-        let text = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+        let text = String::from_utf8_lossy(&body).into_owned();
         Ok((Response::new(head.status.as_u16(), text), sender))
     }
 
@@ -187,8 +188,7 @@ impl HttpClient {
 
     fn no_reply(&self, cause: &dyn Display) -> io::Error {
         let address = &self.endpoint.address;
-        let advice = "check the port and --tls-ca, and check with the command status whether a change has taken effect";
-        io::Error::new(ErrorKind::NotConnected, format!("{address} has not replied ({cause}); {advice}"))
+        io::Error::new(ErrorKind::TimedOut, format!("the node at {address} has not replied ({cause})"))
     }
 
     pub(super) fn no_handler(&self) -> io::Error {
@@ -206,6 +206,15 @@ impl Drop for HttpClient {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
+    }
+}
+
+/// Whether a proxy reports that it has given up on the node, which may still run the command. Of these codes, the
+/// handler uses only 503, and ends that response with a line break.
+fn is_from_proxy(status: StatusCode, is_text: bool, body: &[u8]) -> bool {
+    match status {
+        StatusCode::SERVICE_UNAVAILABLE => !is_text || !body.ends_with(b"\n"),
+        status => status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT,
     }
 }
 

@@ -85,7 +85,7 @@ pub fn run(args: &PartitionsArgs) -> Result<(), CommandError> {
         Err(error) => error,
     };
     if args.json {
-        print_failure(&error.to_string())?;
+        print_failure(&error.to_string(), error.kind() == ErrorKind::TimedOut)?;
     }
 
     let code = match error.kind() {
@@ -199,6 +199,7 @@ impl Invocation<'_> {
         let (kind, cause) = match self.repeat("settled") {
             Ok(response) if response.status == OK => return Ok(()),
             Ok(response) => (ErrorKind::Other, summary(&response)),
+            Err(error) if error.kind() == ErrorKind::TimedOut => (ErrorKind::Other, "the node has not replied".into()),
             Err(error) => (error.kind(), error.to_string()),
         };
         Err(io::Error::new(kind, format!("the command has succeeded, but the wait has ended early: {cause}")))
@@ -221,7 +222,9 @@ impl Invocation<'_> {
                     return result;
                 }
                 Ok(response) if [CONFLICT, UNAVAILABLE].contains(&response.status) => summary(response),
-                Err(error) if error.kind() == ErrorKind::NotConnected => error.to_string(),
+                Err(error) if matches!(error.kind(), ErrorKind::NotConnected | ErrorKind::TimedOut) => {
+                    error.to_string()
+                }
                 _ => return result,
             };
             self.session.show(&progress)?;
@@ -247,7 +250,7 @@ fn report(response: &Response, wants_json: bool) -> Result<(), CommandError> {
 
     let is_report = body.lines().count() > 1;
     if wants_json && !body.starts_with('{') {
-        print_failure(body.trim_end())?;
+        print_failure(body.trim_end(), false)?;
     } else if wants_json || is_report {
         print(body).map_err(CommandError::failed)?;
     }
@@ -270,8 +273,13 @@ fn summary(response: &Response) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-fn print_failure(message: &str) -> Result<(), CommandError> {
-    print(&format_args!("{}\n", json!({ "ok": false, "message": message }))).map_err(CommandError::failed)
+fn print_failure(message: &str, is_outcome_unknown: bool) -> Result<(), CommandError> {
+    let mut failure = json!({ "ok": false, "message": message });
+    if is_outcome_unknown {
+        failure["is_outcome_unknown"] = true.into();
+    }
+
+    print(&format_args!("{failure}\n")).map_err(CommandError::failed)
 }
 
 fn usage(problem: impl Into<String>) -> io::Error {
