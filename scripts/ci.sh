@@ -93,7 +93,7 @@ trap 'kill -- "-$independent_checks" 2>/dev/null || true' EXIT
 
 step cargo clippy --workspace --all-targets --features raftyard-benches/rival,raftyard-benches/criterion --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked \
-    --features raftyard/beacon,raftyard/executor,raftyard/metrics,raftyard/serde,raftyard/tls
+    --features raftyard/admin-server,raftyard/beacon,raftyard/executor,raftyard/metrics,raftyard/serde,raftyard/tls
 # Only the benchmark, as in the README's quick start.
 step cargo check -p raftyard-cli --no-default-features --features bench --locked
 # The library without its optional parts.

@@ -101,6 +101,7 @@
 //! | `cluster` | The module `cluster`. |
 //! | `lsm` | The module `lsm`, with a ready-made store for a cluster. |
 //! | `metrics` | The module `metrics`, with OpenMetrics text and a status page. |
+//! | `admin-server` | `cluster::admin::Admin::serve`, an HTTP server with TLS for operators and probes. |
 //! | `tls` | TLS 1.3 between nodes. |
 //! | `serde` | `Serialize` for the status and health types. |
 //! | `executor` | Async tasks and engines on the cores' threads, using glommio. |

@@ -163,8 +163,9 @@ type page struct {
 
 var asPage = resultsAs(func(r *C.raftyard_result) page { return page{int(r.number), C.GoString(r.message), goBytes(r.data)} })
 
-// ServeHTTP serves a status page at "/" and the metrics at "/metrics". A [Cluster] also serves "/node", and "/command"
-// for `raftyard partitions`. Commands that change the cluster need the option "admin_token".
+// ServeHTTP serves a status page at "/" and the metrics at "/metrics". A [Cluster] also serves "/node", the probes
+// "/livez" and "/readyz", and "/command" for `raftyard partitions`.
+// Commands that change the cluster need the option "admin_token".
 func (h *host) ServeHTTP(w http.ResponseWriter, request *http.Request) {
 	var body []byte
 	method, path, authorization := request.Method, request.URL.RequestURI(), request.Header.Get("Authorization")

@@ -4,8 +4,8 @@ use crate::audit::logged;
 use crate::backup::{self, Backup, BackupError, Earlier, JobKind, JobStatus, Jobs, OpenInput};
 use crate::catalog::controls::Boundaries;
 use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
-use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE};
-use crate::controller::{self, Handles, Verification, View, replacing};
+use crate::config::{ClusterConfig, NodeSpec, RETAIN_BYTES_PER_CORE, check_nodes};
+use crate::controller::{self, Handles, Verification, View, explain_large_id, replacing};
 #[cfg(feature = "simulation")]
 use crate::environment::BoxFuture;
 use crate::environment::{Environment, Operation};
@@ -13,6 +13,7 @@ use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::identity::ClusterId;
 use crate::partition::Page;
 use crate::partitioned_node::PartitionedNode;
+use crate::problem::Problem;
 use crate::range::{Descriptor, Direction, KeyRange};
 use crate::recovery::PartialRecovery;
 use crate::requests::Requests;
@@ -26,13 +27,14 @@ use crate::store::PartitionStore;
 #[cfg(feature = "metrics")]
 use crate::tasks::Tasks;
 use bytes::Bytes;
-use raftyard_node::errors::CoreLost;
-use raftyard_node::service::NameCache;
+use raftyard_node::errors::{Cause, CoreLost};
+use raftyard_node::service::{NameCache, Ticket};
+use raftyard_node::settings::HostPort;
 use raftyard_node::{Node, NodeBuilder, NodeId};
 use std::fmt;
 use std::io::{Read, Seek, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 /// A node whose data may belong to another cluster waits this long for the nodes in its settings before it starts.
@@ -54,6 +56,17 @@ pub struct Cluster {
     #[cfg(feature = "metrics")]
     pub(crate) tasks: Tasks,
     pub(crate) node: Node,
+    pub(crate) id_source: IdSource,
+}
+
+/// Where a node's id comes from. The nodes of a cluster usually share their settings, so only a node that has no id
+/// in its settings expects that other nodes wait for one.
+#[derive(Clone)]
+pub(crate) enum IdSource {
+    Settings,
+    Stored,
+    /// The node runs under a ticket. The cell receives the node that runs under the real id.
+    Awaited(Arc<OnceLock<Cluster>>),
 }
 
 impl Cluster {
@@ -121,6 +134,7 @@ impl Cluster {
 
     /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
     /// with empty stores and the same settings from [`ClusterConfig::join`], and must include every address in those settings.
+    /// Nodes that [wait for an id](crate::PendingCluster) get the ids in the list.
     ///
     /// # Errors
     /// Returns [`Rejection::ClusterExists`] if one of the nodes already belongs to a cluster, so a repeated call is harmless. Returns
@@ -129,10 +143,13 @@ impl Cluster {
     /// With [`adopt_data`](ClusterConfig::adopt_data), an interrupted call may leave a cluster of only this node. Complete it with
     /// [`add_node`](Cluster::add_node).
     pub fn create(&self, nodes: impl IntoIterator<Item = NodeSpec>) -> Operation<Result<ClusterId, OperationError>> {
-        let bootstrap = Arc::clone(&self.parts.bootstrap);
-        let nodes = nodes.into_iter().collect();
+        let cluster = self.detached();
+        let nodes: Vec<_> = nodes.into_iter().collect();
 
-        logged("create a cluster", async move { bootstrap.create(nodes).await })
+        logged("create a cluster", async move {
+            cluster.assign_initial_ids(&nodes).await?;
+            cluster.current().parts.bootstrap.create(nodes).await
+        })
     }
 
     /// Returns the highest [`application_version`](ClusterConfig::application_version) that every node supports, including the nodes
@@ -520,12 +537,30 @@ impl Cluster {
     /// itself in `initial_nodes` and so would create a second cluster from an empty directory. A host name is stored
     /// in a second step, so repeat the call after any other error.
     pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
-        let parts = self.parts.clone();
-        let change = format!("add node {} at {}", node.id, node.host_port());
+        let cluster = self.detached();
+        let id = node.id;
 
-        logged(change, async move {
-            parts.bootstrap.check_addition(node.id).await?;
-            parts.naming.add_node(node).await
+        logged(format!("add node {id} at {}", node.host_port()), async move {
+            cluster.parts.bootstrap.check_addition(id).await?;
+            cluster.parts.naming.add_node(node).await?;
+            cluster.offer_id(id).await
+        })
+    }
+
+    /// Adds the node that runs at `address`, and returns its id. A node that [waits for an id](crate::PendingCluster)
+    /// gets an id that the cluster has never used. Pass an empty `zone` for none.
+    ///
+    /// If a member has had this address and has stopped, it stays listed until you [remove](Cluster::remove_node) it.
+    ///
+    /// # Errors
+    /// Returns the errors of [`add_node`](Cluster::add_node), and an error if no node replies within `request_timeout`,
+    /// or if the node has the data of a removed node. It is safe to repeat the call.
+    pub fn add_node_at(&self, address: HostPort, zone: impl Into<String>) -> Operation<Result<NodeId, OperationError>> {
+        let parts = self.parts.clone();
+        let zone = zone.into();
+
+        logged(format!("add the node at {address}"), async move {
+            parts.enrollment.add(address, &zone, |id| parts.bootstrap.check_addition(id)).await
         })
     }
 
@@ -549,12 +584,15 @@ impl Cluster {
     /// Returns a [`Rejection`] if `old` is running, if the id `new` was used before, if the cluster has fewer nodes
     /// than replicas, or while a member lists only itself in `initial_nodes`. After any other error, repeat the call.
     pub fn replace_node(&self, old: NodeId, new: NodeId) -> Operation<Result<(), OperationError>> {
-        let parts = self.parts.clone();
+        let cluster = self.detached();
         let change = format!("replace node {old} with node {new}");
 
         logged(change, async move {
+            let parts = &cluster.parts;
             let check_addition = parts.bootstrap.check_addition(new);
-            replacing::replace_node(&parts.catalog, &parts.naming, old, new, check_addition).await
+
+            replacing::replace_node(&parts.catalog, &parts.naming, old, new, check_addition).await?;
+            cluster.offer_id(new).await
         })
     }
 
@@ -717,29 +755,84 @@ impl Cluster {
             #[cfg(feature = "metrics")]
             tasks: Tasks::default(),
             node,
+            id_source: IdSource::Settings,
         }
     }
 
     /// Returns a handle that an operation can own. It does not keep the node running, and lacks `route` and
     /// `local_partitions`.
-    #[cfg(feature = "metrics")]
     pub(crate) fn detached(&self) -> Cluster {
         Cluster {
             router: Arc::clone(&self.router),
             parts: self.parts.clone(),
             jobs: self.jobs.clone(),
+            #[cfg(feature = "metrics")]
             tasks: self.tasks.clone(),
             node: self.node.detached(),
+            id_source: self.id_source.clone(),
+        }
+    }
+
+    /// Returns the node that runs under the id for which this node has waited, or else this node.
+    pub(crate) fn current(&self) -> &Cluster {
+        match &self.id_source {
+            IdSource::Awaited(successor) => successor.get().unwrap_or(self),
+            IdSource::Settings | IdSource::Stored => self,
+        }
+    }
+
+    pub(crate) const fn awaits_id(&self) -> bool {
+        matches!(self.id_source, IdSource::Awaited(_))
+    }
+
+    /// This node takes its id first, so that a repeated call can tell an interrupted creation from a lost volume.
+    async fn assign_initial_ids(&self, nodes: &[NodeSpec]) -> Result<(), OperationError> {
+        if matches!(self.id_source, IdSource::Settings) || self.current().parts.catalog.view().head.is_some() {
+            return Ok(());
+        }
+
+        check_nodes("the new cluster", nodes).map_err(Rejection::Invalid)?;
+        if let Some(node) = nodes.iter().find(|node| node.id.0 > Ticket::ID_MAX) {
+            return Err(Rejection::Invalid(explain_large_id(node.id)).into());
+        }
+
+        if self.current().awaits_id() {
+            self.parts.enrollment.take_initial_id(nodes).await?;
+        }
+
+        let context = self.router.context();
+        let mut backoff = context.backoff(context.request_timeout());
+        while self.current().awaits_id() {
+            if !backoff.pause().await {
+                let details = "this node has not restarted under its id yet; see its log, and repeat the command";
+                return Err(Problem::new(Cause::NotReady, details).into_unavailable().into());
+            }
+        }
+        self.current().parts.enrollment.offer_initial_ids(nodes).await
+    }
+
+    /// Passes the id of a node that was just added to its address, where a node may wait for it.
+    async fn offer_id(&self, id: NodeId) -> Result<(), OperationError> {
+        if matches!(self.id_source, IdSource::Settings) {
+            return Ok(());
+        }
+
+        match self.parts.naming.host_port(id).await? {
+            Some(address) => self.parts.enrollment.offer_if_waiting(id, &address).await,
+            None => Ok(()),
         }
     }
 
     /// Takes only the first step of [`replace_node`](Cluster::replace_node).
     #[cfg(feature = "metrics")]
     pub(crate) fn add_successor(&self, old: NodeId, new: NodeSpec) -> Operation<Result<(), OperationError>> {
-        let parts = self.parts.clone();
-        let change = format!("add node {} at the address of node {old}", new.id);
+        let cluster = self.detached();
+        let id = new.id;
 
-        logged(change, async move { replacing::add_successor(&parts.catalog, &parts.naming, old, new).await })
+        logged(format!("add node {id} at the address of node {old}"), async move {
+            replacing::add_successor(&cluster.parts.catalog, &cluster.parts.naming, old, new).await?;
+            cluster.offer_id(id).await
+        })
     }
 
     /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.

@@ -24,7 +24,7 @@ const LAYERS: &[&[&str]] = &[
     &["controller", "requests", "service", "tasks"],
     &["backup", "partitioned_node", "status"],
     &["cluster"],
-    &["admin"],
+    &["admin", "pending"],
 ];
 
 /// The parts of the controller, from the lowest layer to the highest. Only `controller/mod.rs` sees all of them.
@@ -35,10 +35,10 @@ const CONTROLLER_LAYERS: &[&[&str]] = &[
     // The access to the catalog, and the parts that need little else.
     &["client", "command_rules"],
     &["cores", "integrity", "merging", "mismatches", "moments", "naming", "reporter", "rollback"],
-    &["first_partition", "importer", "recovering", "splitter", "watchdog"],
+    &["enrollment", "first_partition", "importer", "recovering", "splitter", "watchdog"],
     &["survey"],
     // The main tasks, which do not know each other.
-    &["bootstrap", "expiring", "follower", "groups", "leader"],
+    &["bootstrap", "expiring", "follower", "groups", "leader", "probes"],
     &["calls", "discovery"],
 ];
 
@@ -65,6 +65,7 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
     ("conflicts", &["membership"]),
     ("cores", &["node", "local"]),
     ("discovery", &["node", "network", "membership", "local"]),
+    ("enrollment", &["network", "membership"]),
     ("expiring", &["groups", "local", "storage"]),
     ("first_partition", &["node", "network", "local", "storage"]),
     ("follower", &["node", "network", "membership", "local", "storage"]),
@@ -78,6 +79,7 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
     ("moments", &["groups", "storage"]),
     ("naming", &["local"]),
     ("presync", &["node", "groups", "storage"]),
+    ("probes", &["node", "network", "membership", "storage"]),
     ("recovering", &["node", "network", "groups", "local", "integrity", "storage"]),
     ("reporter", &["local"]),
     ("rollback", &["membership"]),

@@ -1,8 +1,6 @@
 //! A range-partitioned key-value database. [`store`] has its commands and queries, and [`protocol`] serves a text
-//! protocol. Raftyard's `Cluster` does all routing, placement and replica management, and [`admin`] mounts its handler
-//! for operators.
+//! protocol. Raftyard's `Cluster` does all routing, placement and replica management.
 
-pub mod admin;
 pub mod ports;
 pub mod protocol;
 pub mod shared;

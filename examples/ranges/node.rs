@@ -3,17 +3,19 @@
 mod demo;
 
 use clap::{Args, Parser, Subcommand};
-use raftyard_cluster::admin::Admin;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, recovery};
+use raftyard_cluster::admin::{Admin, ServerTls};
+use raftyard_cluster::{ClusterConfig, NodeSpec, PendingCluster, recovery};
 use raftyard_node::settings::{HostPort, listen_address};
 use raftyard_node::{Node, NodeId};
-use raftyard_ranges_example::{admin, protocol, shared::SharedCluster, store};
+use raftyard_ranges_example::{protocol, shared::SharedCluster, store};
 use signal_hook::{consts::SIGTERM, iterator::Signals};
 use std::error::Error;
 use std::ffi::OsString;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 #[derive(Parser)]
@@ -40,9 +42,10 @@ enum Command {
 
 #[derive(Args)]
 struct NodeArguments {
-    /// The node's id. A new node waits until it is named by a request `create NODE ADDRESS ..`, or by `add NODE ADDRESS` to a member
-    #[arg(long)]
-    id: u64,
+    /// The node's id. By default, the node uses the id in its directory, and an empty node gets an id from `add ADDRESS`
+    /// or `create NODE ADDRESS ..`. With or without an id, an empty node waits for one of these commands
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    id: Option<u64>,
     /// The directory for the log and the database
     #[arg(long)]
     dir: PathBuf,
@@ -52,12 +55,15 @@ struct NodeArguments {
     /// The address for clients
     #[arg(long, value_parser = listen_address)]
     clients: SocketAddr,
-    /// The address for operators: the status page, the metrics and `raftyard partitions`
+    /// The address for operators: the status page, the metrics, the probes and `raftyard partitions`
     #[arg(long, value_parser = listen_address)]
     admin: Option<SocketAddr>,
     /// A file with the token that operators need for changes. Without it, the admin address changes nothing
     #[arg(long, requires = "admin")]
     token_file: Option<PathBuf>,
+    /// A directory with tls.crt and tls.key. With it, the admin address serves HTTPS
+    #[arg(long, requires = "admin")]
+    admin_tls_dir: Option<PathBuf>,
     /// The addresses of some members of the cluster, separated by commas
     #[arg(long, value_delimiter = ',', required_unless_present = "initial", conflicts_with = "initial")]
     join: Vec<HostPort>,
@@ -114,7 +120,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::at(id, address)));
     config.down_after = Duration::from_secs(down_after.into());
 
-    let mut builder = Node::builder(NodeId(id), dir.join("log")).listen(listen);
+    let mut builder = Node::builder(NodeId(id.unwrap_or(0)), dir.join("log")).listen(listen);
     if !arguments.library_defaults {
         config.split_bytes = split_bytes;
         config.merge_bytes = split_bytes / 8;
@@ -138,19 +144,29 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
         .map(read)
         .transpose()?
         .map_or(Ok(Admin::read_only()), |token| Admin::with_token(&token))?;
-    let cluster = SharedCluster::new(Cluster::open(builder, config, store::open(&dir.join("data"))?)?);
-    if let Some(operators) = operators {
-        let cluster = cluster.clone();
-        std::thread::spawn(move || {
-            admin::serve(operators, &handler, &cluster).inspect_err(|error| eprintln!("error: {error}"))
-        });
-    }
+    let tls = match arguments.admin_tls_dir {
+        Some(dir) => {
+            Some(ServerTls::new(read(dir.join("tls.crt"))?.as_bytes(), read(dir.join("tls.key"))?.as_bytes())?)
+        }
+        None => None,
+    };
 
+    // The first process of a container ignores a signal without a handler, and a node may wait long for its id.
+    let is_starting = Arc::new(AtomicBool::new(true));
+    signal_hook::flag::register_conditional_shutdown(SIGTERM, 0, Arc::clone(&is_starting))?;
     let mut signals = Signals::new([SIGTERM])?;
-    println!("node {id} serves clients on {clients}");
+
+    let pending = PendingCluster::open(builder, config, store::open(&dir.join("data"))?)?;
+    let server = operators.map(|operators| handler.serve(&pending.handle(), operators, tls)).transpose()?;
+    let cluster = pending.wait()?;
+    is_starting.store(false, Ordering::SeqCst);
+
+    println!("node {} serves clients on {clients}", cluster.node().id());
+    let cluster = SharedCluster::new(cluster);
     let served = cluster.clone();
     std::thread::spawn(move || protocol::serve_all(&served, &dir.join("backup"), &listener));
 
     signals.forever().next();
+    drop(server);
     cluster.shut_down()
 }

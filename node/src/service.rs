@@ -25,6 +25,7 @@ pub use raftyard_runtime::driver::{address_of_core, clock};
 pub use raftyard_runtime::founding::Presence;
 pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
 pub use raftyard_runtime::sync;
+pub use raftyard_runtime::ticket::Ticket;
 pub use raftyard_runtime::wire::Refusal;
 pub use raftyard_storage::heap::release_free_memory;
 pub use raftyard_storage::prefetch::prefetch;

@@ -16,7 +16,8 @@ use std::sync::{Mutex, MutexGuard, OnceLock};
 const HANDSHAKES_MAX: usize = 1024;
 
 /// The ids under which a node dials an address whose node it does not know. The rejection names the real id.
-pub const PLACEHOLDER_IDS: Range<u64> = 1 << 62..(1 << 62) + (1 << 16);
+/// A node that waits for an id runs under one of them, which is its [ticket](crate::ticket).
+pub const PLACEHOLDER_IDS: Range<u64> = 1 << 62..(1 << 62) + (1 << 48);
 
 /// What a node presents in its handshakes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,6 +55,7 @@ pub struct Affiliation {
     identity: AtomicU64,
     is_greeting: OnceLock<fn(&[u8]) -> bool>,
     store: OnceLock<StoreId>,
+    offered_id: OnceLock<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -142,6 +144,17 @@ impl Affiliation {
 
     pub(crate) fn set_directory(&self, store: StoreId) {
         self.store.get_or_init(|| store);
+    }
+
+    /// Returns the first id that was offered to this node, which runs under a [ticket](crate::ticket).
+    #[must_use]
+    pub fn offered_id(&self) -> Option<NodeId> {
+        self.offered_id.get().copied()
+    }
+
+    /// Offers an id to this node.
+    pub fn offer_id(&self, id: NodeId) {
+        self.offered_id.get_or_init(|| id);
     }
 
     /// Returns the identity in this node's credentials, without taking a lock.

@@ -35,6 +35,7 @@ pub mod subscription;
 #[doc(hidden)]
 pub mod sync;
 mod threads;
+pub mod ticket;
 pub mod trace;
 mod undelivered;
 pub mod wire;

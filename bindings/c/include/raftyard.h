@@ -2011,9 +2011,9 @@ raftyard_code raftyard_node_statuses(const struct raftyard_node *node,
 raftyard_code raftyard_node_metrics(const struct raftyard_node *node, struct raftyard_reply reply);
 
 // Handles a request that your own HTTP server has received. "/" is a status page, and "/metrics" has the metrics. A
-// cluster also serves "/node", and "/command" for `raftyard partitions`. `path` includes the query, and `body` can
-// have 512 KiB. `authorization` is the value of that header, or null. Sets `number` to the status code, `message` to
-// the content type, and `data` to the body.
+// cluster also serves "/node", "/command" for `raftyard partitions`, and the probes "/livez" and "/readyz", which
+// need no token. `path` includes the query, and `body` can have 512 KiB. `authorization` is the value of that header,
+// or null. Sets `number` to the status code, `message` to the content type, and `data` to the body.
 raftyard_code raftyard_node_http(const struct raftyard_node *node,
                                  raftyard_string method,
                                  raftyard_string path,

@@ -19,6 +19,7 @@ enum Binding {
 /// The methods that have no function `raftyard_cluster_METHOD`.
 const METHODS: &[(&str, Binding)] = &[
     ("activate_node", Named("raftyard_cluster_set_node_state")),
+    ("add_node_at", Named("raftyard_cluster_command")),
     ("change_settings", Named("raftyard_cluster_set_option")),
     ("drain_node", Named("raftyard_cluster_set_node_state")),
     ("into_node", Omitted("One handle is both the cluster and its node.")),

@@ -119,9 +119,9 @@ pub extern "C" fn raftyard_node_metrics(node: Option<&Node>, reply: Reply) -> Co
 }
 
 /// Handles a request that your own HTTP server has received. "/" is a status page, and "/metrics" has the metrics. A
-/// cluster also serves "/node", and "/command" for `raftyard partitions`. `path` includes the query, and `body` can
-/// have 512 KiB. `authorization` is the value of that header, or null. Sets `number` to the status code, `message` to
-/// the content type, and `data` to the body.
+/// cluster also serves "/node", "/command" for `raftyard partitions`, and the probes "/livez" and "/readyz", which
+/// need no token. `path` includes the query, and `body` can have 512 KiB. `authorization` is the value of that header,
+/// or null. Sets `number` to the status code, `message` to the content type, and `data` to the body.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_http(
     node: Option<&Node>,

@@ -39,6 +39,8 @@ struct State {
     removed: Names,
     /// The nodes in the settings whose replies this node awaits before it opens its replicas.
     awaited: Names,
+    /// The placeholders under which this node asks for an id or offers one.
+    asked: Names,
     /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
     guests: Option<OrderedMap<NodeId, Vec<HostPort>>>,
     /// The address at which this node listens, until it has been compared with its listed address.
@@ -114,6 +116,11 @@ impl Addresses {
         named.or_else(|| state.listed.keys().copied().find(is_owner))
     }
 
+    /// Whether an address leads to a listed node. A replaced node shares its address with its successor.
+    pub(crate) fn is_at(&self, node: NodeId, address: &HostPort) -> bool {
+        self.get(node).is_some_and(|listed| self.leads_to(address, listed, self.name(node).as_ref()))
+    }
+
     /// Returns the addresses that no listed node has, if `seed` is one name for several hosts, such as a headless
     /// service. A name with one IPv4 and one IPv6 address is the name of a single host.
     pub(crate) fn unlisted_hosts(&self, seed: &HostPort) -> Vec<HostPort> {
@@ -170,6 +177,14 @@ impl Addresses {
 
     pub(crate) fn set_awaited(&self, awaited: Names) {
         self.write().awaited = awaited;
+    }
+
+    pub(crate) fn set_asked(&self, placeholder: NodeId, address: Option<HostPort>) {
+        let asked = &mut self.write().asked;
+        match address {
+            Some(address) => asked.insert(placeholder, address),
+            None => asked.remove(&placeholder),
+        };
     }
 
     /// Replaces the addresses with those from the catalog, and rejects all other nodes from now on.
@@ -288,6 +303,7 @@ impl Addresses {
         }
 
         candidates.extend(state.awaited.get(&node).cloned());
+        candidates.extend(state.asked.get(&node).cloned());
         candidates.extend(self.unknown_seeds.get(&node).cloned());
         candidates
     }

@@ -14,6 +14,7 @@ use crate::status::{ClusterStatus, ProblemKind};
 use crate::tasks::Task;
 use futures_lite::FutureExt;
 use raftyard_node::NodeId;
+use raftyard_node::settings::HostPort;
 use std::convert::identity;
 use std::sync::Arc;
 
@@ -97,6 +98,7 @@ async fn run(cluster: &Cluster, command: Command, task: &Arc<Task>) -> Result<Re
 
         Command::Create(nodes) => create(cluster, nodes).await,
         Command::Add(spec) => add(cluster, spec).await,
+        Command::AddAt(address, zone) => add_at(cluster, address, zone).await,
         Command::Maintenance(node, is_on) => done(cluster.set_maintenance(node, is_on).await),
         Command::Drain(node) => done(cluster.drain_node(node).await),
         Command::Remove(node) => done(cluster.remove_node(node).await),
@@ -148,6 +150,19 @@ async fn add(cluster: &Cluster, spec: NodeSpec) -> Result<Reply, Reply> {
         }
         result => done(result),
     }
+}
+
+async fn add_at(cluster: &Cluster, address: HostPort, zone: String) -> Result<Reply, Reply> {
+    let node = cluster.add_node_at(address.clone(), zone).await?;
+
+    let head = cluster.parts.catalog.with_current_view(|_, head| head.clone()).await?;
+    let others = head.nodes.keys().filter(|other| **other != node && head.is_staying(**other));
+
+    let mut text = format!("done; the node at {address} has the id {node}");
+    for old in others.filter(|other| cluster.parts.naming.name(**other).as_ref() == Some(&address)) {
+        text += &format!("; the silent node {old} has the same address, so now run: remove {old}");
+    }
+    Ok(Reply::ok(text).with("node", node.0))
 }
 
 /// Returns the status without stored data, because the commands that use it need no token.

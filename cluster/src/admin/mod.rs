@@ -1,12 +1,15 @@
 //! An HTTP handler for the operators of a cluster: a status page, metrics, and the commands of `raftyard partitions`.
 //!
-//! This module has no HTTP server. Pass the requests of yours to [`Admin::respond`].
+//! With the feature `admin-server`, `Admin::serve` runs an HTTP server for it. To use your own server, pass its
+//! requests to [`Admin::respond`].
 //!
 //! | Request | Response |
 //! |---|---|
 //! | `GET /` | The status page of the cluster. `/?key=KEY` finds a partition. |
 //! | `GET /node` | The status page of this node |
 //! | `GET /metrics` | The metrics of this node and of the cluster |
+//! | `GET /livez` | 200, or 503 with the reason if this node needs a restart |
+//! | `GET /readyz` | 200, or 503 with the reason if this node is not a member, has failed, or has not caught up yet |
 //! | `POST /command` | The output of the command in the body, such as `status` or `drain 3`. The command `help` lists them. |
 //!
 //! Pass bodies unchanged, because they can be binary. A backup or a restore is a series of such requests, which the
@@ -43,13 +46,19 @@ mod page;
 mod partitions;
 mod polls;
 mod privacy;
+mod probes;
 mod proof;
 mod recovery;
 mod reply;
 mod report;
 mod risks;
+#[cfg(feature = "admin-server")]
+mod server;
 mod settings;
 mod syntax;
+
+#[cfg(feature = "admin-server")]
+pub use server::{Server, ServerTls};
 
 use crate::cluster::Cluster;
 use crate::environment::Operation;
@@ -108,6 +117,11 @@ impl<'a> HttpRequest<'a> {
     pub const fn with_authorization(self, authorization: &'a str) -> HttpRequest<'a> {
         HttpRequest { authorization, ..self }
     }
+
+    /// The path without its query and its outer slashes.
+    fn route(&self) -> &'a str {
+        self.path.split('?').next().unwrap_or_default().trim_matches('/')
+    }
 }
 
 impl Admin {
@@ -135,17 +149,28 @@ impl Admin {
 
     /// Handles a request.
     pub fn respond(&self, cluster: &Cluster, request: HttpRequest<'_>) -> Operation<HttpResponse> {
-        let path = request.path.split('?').next().unwrap_or_default().trim_matches('/');
-        match (request.method, path) {
+        let cluster = cluster.current();
+
+        match (request.method, request.route()) {
+            ("GET" | "HEAD", "livez") => probes::live(cluster),
+            ("GET" | "HEAD", "readyz") => probes::ready(cluster),
+            // The page would show a node without any problem.
+            ("GET" | "HEAD", "node") if cluster.router.membership().permanent_failure().is_some() => {
+                probes::ready(cluster)
+            }
             ("GET" | "HEAD", "" | "metrics" | "node") => {
                 inspection::show(cluster, request.path, self.access(cluster, request))
             }
             ("POST", "command") => self.post(cluster, request).unwrap_or_else(|error| Operation::new(async { error })),
-            (_, "" | "metrics" | "node") => Operation::new(async { HttpResponse::text(405, "use GET for this path") }),
+            (_, "" | "metrics" | "node" | "livez" | "readyz") => {
+                Operation::new(async { HttpResponse::text(405, "use GET for this path") })
+            }
             (_, "command") => {
                 Operation::new(async { HttpResponse::text(405, "send the command as the body of a POST") })
             }
-            _ => Operation::new(async { HttpResponse::text(404, "the paths are /, /node, /metrics and /command") }),
+            _ => Operation::new(async {
+                HttpResponse::text(404, "the paths are /, /node, /metrics, /livez, /readyz and /command")
+            }),
         }
     }
 

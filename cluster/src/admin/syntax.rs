@@ -17,7 +17,7 @@ const USAGE: &[(&str, &str)] = &[
     ("may-stop NODE", "Check that every group has a majority without this node"),
     ("maintenance NODE on|off", "Move only the leaders away from a node, or let them return"),
     ("create NODE HOST:PORT [ZONE] ...", "Create a cluster from these empty nodes. Send it to one of them"),
-    ("add NODE HOST:PORT [ZONE]", "Add a node"),
+    ("add [NODE] HOST:PORT [ZONE]", "Add a node. Without NODE, it must be running, and the cluster chooses its id"),
     ("drain NODE", "Move the leaders and the replicas away from a node"),
     ("remove NODE", "Drain a node, and then remove it permanently"),
     ("replace OLD NEW", "Add the node NEW at the address of the stopped node OLD, and remove OLD"),
@@ -65,6 +65,7 @@ pub(super) enum Command {
     Maintenance(NodeId, bool),
     Create(Vec<NodeSpec>),
     Add(NodeSpec),
+    AddAt(HostPort, String),
     Drain(NodeId),
     Remove(NodeId),
     Replace { old: NodeId, new: NodeId },
@@ -153,6 +154,11 @@ impl Command {
             ("may-stop", [id]) => Command::MayStop(node(id)?),
             ("maintenance", [id, switch]) => Command::Maintenance(node(id)?, choice(switch, "on", "off")?),
             ("create", [_, ..]) => Command::Create(node_specs(arguments)?),
+            ("add", [address, zone @ ..]) if node(address).is_none() => {
+                // A mistyped id must not turn the address after it into a zone.
+                let is_zone = zone.iter().all(|word| word.parse::<HostPort>().is_err());
+                Command::AddAt(address.parse().ok().filter(|_| is_zone)?, zone.join(" "))
+            }
             ("add", _) => Command::Add(node_spec(arguments)?),
             ("drain", [id]) => Command::Drain(node(id)?),
             ("remove", [id]) => Command::Remove(node(id)?),
@@ -240,6 +246,8 @@ mod tests {
         assert_eq!(parse(""), Ok(Command::Help(None)));
         assert_eq!(parse("drain two"), Err("write the command as: drain NODE".to_owned()));
         assert_eq!(parse("remove 1 2"), Err("write the command as: remove NODE".to_owned()));
+        assert_eq!(parse("add h:1 east"), Ok(Command::AddAt("h:1".parse().unwrap(), "east".to_owned())));
+        assert!(["add 5", "add five h:1", "add h:1 h:2"].iter().all(|line| parse(line).is_err()));
         assert!(parse("add 5 h:1 --dryrun").is_err());
         assert!(parse("stop").is_err_and(|text| text.contains("help")));
         assert!(parse("backup file").is_err_and(|text| text.contains("raftyard partitions")));

@@ -5,9 +5,9 @@
 use crate::erased::OrderedMap;
 use crate::identity::ClusterId;
 use crate::lock::lock;
-use crate::router::{MembershipTracker, NodeViews};
+use crate::router::{HOW_TO_REJOIN, MembershipTracker, NodeViews};
 use raftyard_node::NodeId;
-use raftyard_node::service::{Conflict, Refusal};
+use raftyard_node::service::{Conflict, Refusal, Ticket};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -111,6 +111,12 @@ impl Conflicts {
         Some(describe(self.own, node, conflict, self.membership.identity()))
     }
 
+    /// Returns the reason if this node rejects a peer because of its log directory.
+    pub(super) fn explain_other_directory(&self, node: NodeId) -> Option<String> {
+        let conflict = self.membership.conflicts().remove(&node);
+        (conflict == Some(Conflict::RejectedHere(Refusal::Store))).then(|| emptied(node, self.own))
+    }
+
     /// Returns the reason if a peer rejects this node's id as removed, or as used with another log directory.
     pub(super) fn reused_id_rejection(&self) -> Option<String> {
         let is_reused = |(_, conflict): &(NodeId, Conflict)| {
@@ -178,6 +184,13 @@ fn describe_as(own: NodeId, node: NodeId, peer: &str, conflict: Conflict, identi
         Conflict::RejectedHere(Refusal::Store) => emptied(node, own),
         Conflict::RejectedByPeer(Refusal::Unconfirmed) => unreachable_at_address(own, node),
         Conflict::RejectedHere(Refusal::Unconfirmed) => unreachable_at_address(node, own),
+        Conflict::RejectedByPeer(Refusal::Node(found)) if Ticket::of(found).is_some() => format!(
+            "an empty node without an id runs at the address of {peer}. Mount the original volumes, or run \
+             `add HOST:PORT` with that address, and then `remove {node}`"
+        ),
+        Conflict::RejectedByPeer(Refusal::Retired) => {
+            format!("{peer} rejects node {own}, which was permanently removed from the cluster. {HOW_TO_REJOIN}")
+        }
         Conflict::RejectedByPeer(refusal) => format!("{peer} rejects node {own}: {refusal}"),
         Conflict::RejectedHere(refusal) => format!("node {own} rejects {peer}: {refusal}"),
     }

@@ -12,6 +12,7 @@ mod command_rules;
 mod conflicts;
 mod cores;
 mod discovery;
+mod enrollment;
 mod expiring;
 mod faults;
 mod first_partition;
@@ -31,6 +32,8 @@ mod mismatches;
 mod moments;
 mod naming;
 mod presync;
+#[cfg_attr(not(feature = "metrics"), allow(dead_code, reason = "only the admin handler sends probes"))]
+mod probes;
 mod recovering;
 mod reporter;
 mod rollback;
@@ -44,6 +47,7 @@ mod write_behind;
 
 pub(crate) use client::CatalogClient;
 pub(crate) use discovery::Discovery;
+pub(crate) use enrollment::explain_large_id;
 pub(crate) use first_partition::store_first_partition;
 pub(crate) use history::CONTACT_TIMEOUT;
 pub use history::ClusterEvent;
@@ -72,6 +76,7 @@ use crate::startup::{PreparedCluster, key_bytes_max};
 use bootstrap::{Bootstrap, History, OldCopyGuard};
 use calls::{CallServer, ClusterCalls};
 use conflicts::Conflicts;
+use enrollment::Enrollment;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
 use futures_util::future::{OptionFuture, join, join3, join4, join5};
@@ -79,6 +84,7 @@ use groups::{GroupLeader, Placing, Replicas, Reporting};
 use integrity::{Auditor, Investigator, Verifier, trails};
 use leader::{CatalogLeader, PollServer};
 use naming::Relocation;
+use probes::Probes;
 use reporter::Reporter;
 use std::sync::Arc;
 use survey::NodeReporter;
@@ -93,7 +99,10 @@ pub(crate) struct Handles {
     pub(crate) catalog: Arc<CatalogClient>,
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) discovery: Arc<Discovery>,
+    pub(crate) enrollment: Arc<Enrollment>,
     pub(crate) naming: Naming,
+    #[cfg(feature = "metrics")]
+    pub(crate) probes: Arc<Probes>,
     pub(crate) splitter: Arc<Splitter>,
     pub(crate) verifier: Arc<Verifier>,
 }
@@ -188,13 +197,17 @@ pub(crate) fn for_cluster(
     let node_reporter = NodeReporter::new(&views, &catalog, &watchdog, list_jobs);
     let cluster_calls = ClusterCalls::new(&views, &catalog, &bootstrap, &leader, &verifier, node_reporter);
     let calls = CallServer::new(&views, &auditor, Some(cluster_calls));
+    let probes = Arc::new(Probes::new(&views, &catalog, &conflicts));
     let handles = Handles {
         views: Arc::clone(&views),
         config: Arc::clone(bootstrap.config()),
         catalog: Arc::clone(&catalog),
         bootstrap: Arc::clone(&bootstrap),
         discovery: Arc::clone(&discovery),
+        enrollment: Arc::new(Enrollment::new(&views, &catalog, &addresses, &conflicts, &naming)),
         naming: naming.clone(),
+        #[cfg(feature = "metrics")]
+        probes: Arc::clone(&probes),
         splitter: Arc::clone(&splitter),
         verifier: Arc::clone(&verifier),
     };
@@ -223,7 +236,7 @@ pub(crate) fn for_cluster(
         let cluster = join5(following, reporter.run(&warnings), measuring, leader.run(), upkeep);
         let trails = trails::report_trails(network, local, integrity, catalog.message_bytes());
         let checks = join3(auditor.run_comparisons(Some(&catalog)), investigator.run(), trails);
-        join3(partitions, cluster, checks).await;
+        join4(partitions, cluster, checks, probes.run()).await;
     };
     (handles, Box::pin(work))
 }

@@ -51,7 +51,7 @@ pub(crate) use integrity::{DataEpoch, Symptom};
 pub(crate) use metadata::NodeMetadata;
 pub(crate) use monitor::StoreTotals;
 pub(crate) use reads::ShortQuery;
-pub(crate) use records::{Key as RecordKey, Loaded, load as load_records};
+pub(crate) use records::{Key as RecordKey, Loaded, load as load_records, stored_owner};
 pub(crate) use samples::Samples;
 pub(crate) use table::{Hosted, Row, Table};
 pub(crate) use trails::{Excerpts, Trails};

@@ -102,6 +102,12 @@ impl Loaded {
     }
 }
 
+/// Returns the node that has written these records.
+pub(crate) fn stored_owner(records: &[(Bytes, Bytes)]) -> io::Result<Option<NodeId>> {
+    let owner = records.iter().find(|(key, _)| matches!(decode(key), Ok(Key::Owner)));
+    owner.map(|(_, value)| decode(value)).transpose()
+}
+
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
     let (mut partitions, mut head, mut entries, mut manifest) = (Vec::new(), None, Vec::new(), None);

@@ -22,6 +22,11 @@ pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's le
     voters and the unreachable nodes. If another node has the catalog, check in its status that this node has been \
     added and has not been removed";
 
+/// The advice for the directories of a removed node.
+pub(crate) const HOW_TO_REJOIN: &str = "To use its host again, stop it, and delete its store and its log directory. \
+    On Kubernetes, delete its PersistentVolumeClaim and then its pod. Start it without an id or under a new id, and \
+    run `add`";
+
 /// Requests that miss their partition cause at most this many additional polls per interval.
 const REFRESHES_MAX: u32 = 25;
 
@@ -108,9 +113,7 @@ impl MembershipTracker {
             Membership::Refused(reason) => Some(Problem::new(Cause::WrongData, reason)),
             Membership::Removed => Some(Problem::new(
                 Cause::NodeRemoved,
-                format_args!(
-                    "node {own} was removed from the cluster; send requests to another node, and stop this node"
-                ),
+                format_args!("node {own} was removed from the cluster; send requests to another node. {HOW_TO_REJOIN}"),
             )),
             Membership::Stopped => Some(Problem::new(
                 Cause::Stopped,
@@ -176,6 +179,17 @@ impl MembershipTracker {
 
     pub(crate) fn directory(&self) -> Option<DirectoryId> {
         self.local.affiliation()?.directory()
+    }
+
+    /// The id that this node has received while it runs under a ticket.
+    pub(crate) fn offered_id(&self) -> Option<NodeId> {
+        self.local.affiliation()?.offered_id()
+    }
+
+    pub(crate) fn offer_id(&self, id: NodeId) {
+        if let Some(affiliation) = self.local.affiliation() {
+            affiliation.offer_id(id);
+        }
     }
 
     pub(crate) fn set_listed(&self, is_listed: bool) {

@@ -24,7 +24,7 @@ mod views;
 mod waiting;
 
 pub(crate) use attempt::{Payload, unavailable_problem};
-pub(crate) use membership::{Membership, MembershipTracker, OUT_OF_CONTACT};
+pub(crate) use membership::{HOW_TO_REJOIN, Membership, MembershipTracker, OUT_OF_CONTACT};
 pub(crate) use network::Network;
 pub(crate) use relay::{Envelope, decline_request};
 pub(crate) use restructuring::uncertain;

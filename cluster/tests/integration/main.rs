@@ -3,6 +3,8 @@
 
 #[cfg(feature = "metrics")]
 mod admin;
+#[cfg(feature = "admin-server")]
+mod admin_server;
 mod applying;
 mod backups;
 mod bursts;
@@ -15,6 +17,8 @@ mod creation;
 mod cut_links;
 mod deadlines;
 mod detours;
+#[cfg(feature = "metrics")]
+mod enrollment;
 mod failed_commands;
 mod faulty;
 mod handover;
@@ -35,6 +39,8 @@ mod pacing;
 mod page;
 mod partitioned_node;
 mod pressure;
+#[cfg(feature = "metrics")]
+mod probes;
 mod progress;
 mod quarantine;
 mod quarantine_limits;

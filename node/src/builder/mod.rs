@@ -245,6 +245,21 @@ impl NodeBuilder {
         self
     }
 
+    /// Changes the node's id. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn with_node(mut self, node: NodeId) -> NodeBuilder {
+        self.settings.config.node = node;
+        self
+    }
+
+    /// Moves the node and all of its logs into a subdirectory of `data_dir`. This is not part of the supported API.
+    #[doc(hidden)]
+    pub fn in_subdirectory(mut self, name: &str) -> NodeBuilder {
+        self.settings.config.data_dir.push(name);
+        self.settings.options.wal_dirs.clear();
+        self
+    }
+
     pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {
         NodeBuilder::from_settings(NodeConfig { node, data_dir, ..NodeConfig::default() }, NodeOptions::default())
     }

@@ -35,6 +35,7 @@ use crate::startup::explain_lone_creator;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, Cause, NoReply};
+use raftyard_node::service::Ticket;
 use raftyard_node::settings::HostPort;
 use state::{Decision, Reaction, Round, Stage, State, Traits};
 use std::collections::BTreeSet;
@@ -45,6 +46,8 @@ use votes::{Vote, check_agreement, check_vote};
 const RESERVED_FOR: u32 = 4;
 
 const RIVAL_CALL: &str = "a call of create is in progress on another node";
+const NO_ID: &str = "this node is empty and has no id; run `add HOST:PORT` with its address on a member. Run `create` \
+    only for a new cluster, and never after this node has lost its data";
 
 pub(crate) struct Bootstrap {
     context: NodeContext,
@@ -123,8 +126,12 @@ impl Bootstrap {
             let Some(obstacle) = result.err().filter(|_| lock(&self.state).stage() == stage) else { continue };
 
             let conflict = self.conflicts.reused_id_rejection().or_else(|| self.conflicts.first_objection());
-            let text =
-                format!("node {} has not entered a cluster: {}", context.node_id(), conflict.unwrap_or(obstacle));
+            let text = match Ticket::of(context.node_id()) {
+                Some(_) => NO_ID.to_owned(),
+                None => {
+                    format!("node {} has not entered a cluster: {}", context.node_id(), conflict.unwrap_or(obstacle))
+                }
+            };
             if context.now().saturating_sub(started) >= context.poll_interval() * FRESH_FOR {
                 warnings.log(&text);
             }
@@ -187,6 +194,10 @@ impl Bootstrap {
     pub(crate) async fn check_addition(&self, new: NodeId) -> Result<(), OperationError> {
         let own = self.context.node_id();
         let reject = |node| Err(Rejection::Invalid(explain_lone_creator(node)).into());
+
+        if Ticket::of(new).is_some() {
+            return Err(Rejection::NodeExists(new).into());
+        }
 
         // The catalog decides about a repeated call.
         if self.catalog.view().knows(new) {

@@ -20,7 +20,7 @@ use crate::lock::lock;
 use crate::router::{Membership, MembershipTracker, NodeViews};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::Unavailable;
-use raftyard_node::service::{Conflict, Refusal};
+use raftyard_node::service::{Conflict, Refusal, Ticket};
 use raftyard_node::settings::HostPort;
 use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
@@ -196,7 +196,8 @@ impl OldCopyGuard {
         // An address in `join` is first dialled with a placeholder id, and the rejection names the real id.
         match self.membership.conflicts().get(&node) {
             Some(Conflict::RejectedByPeer(Refusal::Node(other))) => {
-                let is_exempt = *other == self.local.node_id() || lone.head.removed.contains(other);
+                let is_empty = Ticket::of(*other).is_some();
+                let is_exempt = is_empty || *other == self.local.node_id() || lone.head.removed.contains(other);
                 if is_exempt { Testimony::Harmless } else { Testimony::OtherId(*other) }
             }
             // A node that is not a member has another directory than at an earlier wait, so it has no history to show.

@@ -62,6 +62,12 @@ impl Naming {
         self.addresses.unchecked_listen()
     }
 
+    /// Returns the name or the address that the catalog has for a node now.
+    pub(crate) async fn host_port(&self, node: NodeId) -> Result<Option<HostPort>, OperationError> {
+        self.catalog.with_current_view(|_, _| ()).await?;
+        Ok(self.addresses.host_port(node))
+    }
+
     pub(crate) async fn add_node(&self, spec: NodeSpec) -> Result<(), OperationError> {
         match spec.name.clone() {
             Some(name) => self.add_named(spec.without_name(), &name).await,

@@ -2,9 +2,11 @@
 //! causes this work.
 
 mod last_known;
+mod leaders;
 mod node_report;
 
 pub(crate) use last_known::survey_without_catalog;
+pub(super) use leaders::groups_led_by;
 pub(super) use node_report::NodeReporter;
 
 use super::client::CatalogClient;

@@ -150,6 +150,7 @@ impl Core {
             }
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
             if matches!(refusal, Refusal::Node(_)) && PLACEHOLDER_IDS.contains(&hello.to_node.0) {
+                self.host.links.note_offer(&self.host.cx, hello);
                 return Err(LinkError::AskedForId { node: hello.node });
             }
             return Err(LinkError::Refused { node: hello.node, refusal });

@@ -11,6 +11,7 @@ use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::placement::CoreLayout;
 use crate::core::port::Output;
+use crate::ticket::Ticket;
 use crate::wire::{FrameKind, Hello, Introduction, Refusal, WIRE_VERSION_MIN, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::Lineage;
@@ -80,6 +81,15 @@ impl Links {
     pub(in crate::core) fn check_credentials(&self, node: NodeId, payload: &[u8]) -> Result<(), Refusal> {
         let presented = payload.get(self.introduction.len()..).and_then(Credentials::decode);
         self.affiliation.as_ref().map_or(Ok(()), |affiliation| affiliation.admit(node, presented))
+    }
+
+    /// Passes on the id that a hello offers, if this node waits for one.
+    pub(in crate::core) fn note_offer(&self, cx: &Context, hello: &Hello) {
+        let offered = Ticket::of(cx.config.node).and_then(|ticket| ticket.offered_by(hello.to_node));
+
+        if let Some((affiliation, id)) = self.affiliation.as_ref().zip(offered) {
+            affiliation.offer_id(id);
+        }
     }
 
     /// Records why a handshake has failed, so that the partition layer can explain it.
