@@ -1,20 +1,32 @@
 # Runs three nodes of the ranges example. The cluster stores the pods' names, so the pods may get new IP addresses.
-# docs/runbooks/partitions.md shows how to build the image and create the cluster.
+# docs/runbooks/partitions.md shows how to build the image, and how to create and scale the cluster.
+# This file needs Kubernetes 1.29 or later.
 # This example does not authenticate clients and has no TLS, so do not use it on a shared network.
 apiVersion: v1
 kind: Service
 metadata: { name: ranges }
 spec:
   clusterIP: None
+  # A pod becomes ready only after the other pods have reached it under its name.
   publishNotReadyAddresses: true
   selector: { app: ranges }
-  ports: [{ name: clients, port: 7100 }, { name: admin, port: 7200 }]
+  ports: [{ name: replication, port: 7000 }, { name: admin, port: 7200 }]
+---
+# Clients use this service, which has only the pods that are ready.
+apiVersion: v1
+kind: Service
+metadata: { name: ranges-clients }
+spec:
+  selector: { app: ranges }
+  ports: [{ name: clients, port: 7100 }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: { name: ranges }
 spec:
   maxUnavailable: 1
+  # A pod that waits to be added must not block the drain of its host.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector: { matchLabels: { app: ranges } }
 ---
 apiVersion: apps/v1
@@ -22,14 +34,15 @@ kind: StatefulSet
 metadata: { name: ranges }
 spec:
   serviceName: ranges
-  # After you scale up, send the request `add 4 ranges-4.ranges:7000`. Before you scale down, send `remove 4`, and wait
-  # until the status no longer lists that node. A removed id can never be used again.
+  # After you scale up, run `add ranges-4.ranges:7000`. Before you scale down, `remove` the last pod's node.
   replicas: 3
-  # A pod's ordinal is its node id, and ids start at 1. This file needs Kubernetes 1.29.
+  # The ordinal only names a pod and its volume. The node id is stored in the volume.
   ordinals: { start: 1 }
+  # No empty pod is ready before `create`, which needs all pods. A rolling update still waits for each restarted pod's
+  # readiness probe. Kubernetes before 1.34 ignores minReadySeconds with this policy, so nothing here relies on it.
   podManagementPolicy: Parallel
-  # The probe shows only that the process runs, so this gives a pod time to catch up before the next pod restarts.
-  minReadySeconds: 30
+  # A pod that is scaled away without `remove` is still a member, and needs its volume when it returns.
+  persistentVolumeClaimRetentionPolicy: { whenScaled: Retain, whenDeleted: Retain }
   selector: { matchLabels: { app: ranges } }
   template:
     metadata: { labels: { app: ranges } }
@@ -53,21 +66,20 @@ spec:
           image: registry.example/ranges
           command: [ranges, node]
           args:
-            - --id=$(ORDINAL)
             - --dir=/data/node
             - --listen=:7000
             - --clients=:7100
             - --admin=:7200
             - --token-file=/secret/token
             - --join=ranges-1.ranges:7000,ranges-2.ranges:7000,ranges-3.ranges:7000
-          env:
-            - name: ORDINAL
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
           ports:
             - { name: replication, containerPort: 7000 }
             - { name: clients, containerPort: 7100 }
             - { name: admin, containerPort: 7200 }
-          readinessProbe: { httpGet: { path: /node, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
+          # The admin port responds once the node has opened its store and its log. This allows an hour for that.
+          startupProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 1800 }
+          readinessProbe: { httpGet: { path: /readyz, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
+          livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
           resources: { requests: { cpu: "1", memory: 1Gi } }
           securityContext:
             allowPrivilegeEscalation: false

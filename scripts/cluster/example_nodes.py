@@ -24,7 +24,8 @@ class Failure(Exception):
 class Connection:
     """A client's connection. It opens again after a failure."""
 
-    def __init__(self, port: int, timeout_seconds: float = WAIT_MAX_SECONDS) -> None:
+    def __init__(self, port: int, timeout_seconds: float = WAIT_MAX_SECONDS, host: str = "127.0.0.1") -> None:
+        self.host = host
         self.port = port
         self.timeout_seconds = timeout_seconds
         self.stream: io.BufferedRWPair | None = None
@@ -32,7 +33,7 @@ class Connection:
     def send(self, request: str) -> str:
         try:
             if not self.stream:
-                with socket.create_connection(("127.0.0.1", self.port), self.timeout_seconds) as link:
+                with socket.create_connection((self.host, self.port), self.timeout_seconds) as link:
                     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                     self.stream = cast(io.BufferedRWPair, link.makefile("rwb", BUFFER_BYTES))
 
