@@ -6,6 +6,8 @@ import (
 	"errors"
 	"io"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -183,6 +185,25 @@ func TestAClusterKeepsItsDataAcrossSplitsMergesAndRestarts(t *testing.T) {
 	equal(t, store.openBatches.Load(), 0)
 	failsWith(t, errorOf(cluster.Propose(ctx, key, nil)), raftyard.ErrStopped, "closed")
 	equal(t, string(must(startCluster(t, config, store).Read(ctx, key, nil))), "abc")
+}
+
+func TestProbesNeedNoToken(t *testing.T) {
+	t.Parallel()
+	config := configs(t, 1)[0]
+	first := config.Peers
+	config.Peers, config.Join = nil, []string{first[0].Address}
+	cluster := startCluster(t, config, newMapStore())
+
+	probe := func(path string) int {
+		response := httptest.NewRecorder()
+		cluster.ServeHTTP(response, httptest.NewRequest("GET", path, nil))
+		return response.Code
+	}
+	equal(t, probe("/livez"), http.StatusOK)
+	equal(t, probe("/readyz"), http.StatusServiceUnavailable)
+
+	must(cluster.Create(ctx, first))
+	eventually(t, func() error { return unless(probe("/readyz") == http.StatusOK, "not ready") })
 }
 
 func TestPartitionsMoveToAnAddedNode(t *testing.T) {

@@ -236,6 +236,10 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     RETRY(raftyard_cluster_command(first, "balancing pause", keep()));
     OK(raftyard_node_http(first, "POST", "/command", nullptr, raftyard_text("balancing resume"), keep()));
     CHECK(last->number == 403);
+    OK(raftyard_node_http(second, "GET", "/livez", nullptr, raftyard_text(""), keep()));
+    CHECK(last->number == 200);
+    EVENTUALLY(raftyard_node_http(second, "GET", "/readyz", nullptr, raftyard_text(""), keep()) == RAFTYARD_OK &&
+               last->number == 200);
 
     RETRY(raftyard_cluster_backup(first, "backup", keep()));
     CHECK(last->backup->is_checked && last->backup->checked_partitions == 1);

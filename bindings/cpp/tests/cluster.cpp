@@ -77,6 +77,8 @@ TEST_F(Clusters, DataAndPartitionsSurviveARestart) {
     EXPECT_EQ(view(cluster.route("x")->partitions[0]->range).start, "m");
     EXPECT_PRED2(contains, cluster.metrics().data(), "raftyard_");
     EXPECT_EQ(cluster.http("GET", "/metrics")->number, 200U);
+    EXPECT_EQ(cluster.http("GET", "/livez")->number, 200U);
+    eventually([&] { return cluster.http("GET", "/readyz")->number == 200U; });
     // The status has the store's `space`.
     eventually([&] { return contains(cluster.command("status").data(), "iB of "); });
 }
