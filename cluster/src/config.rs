@@ -217,7 +217,8 @@ pub struct ClusterConfig {
     /// The average rate at which each node compares the partitions that it leads. Default: 8 MiB.
     pub verify_bytes_per_second: u64,
     /// A node receives no replica that would fill its store beyond this percentage, if the store reports its
-    /// [space](crate::PartitionStore::space). Five points above it, the node gives up replicas. Default: 85.
+    /// [space](crate::PartitionStore::space). Five points above it, the node gives up replicas. The status warns
+    /// from this percentage on. The reserve of a disk is kept free whatever the value is. Default: 85.
     pub fill_percent_max: u64,
     /// A node hands over its leaders if even small writes keep taking longer than this, or fsyncs eight times as long.
     /// If its load explains the time, the node is only [busy](crate::NodeCondition::Busy), unless its peers keep

@@ -31,7 +31,7 @@ const LAYERS: &[&[&str]] = &[
 const CONTROLLER_LAYERS: &[&[&str]] = &[
     // Values, and small records that several parts share.
     &["conflicts", "faults", "history", "lag", "messages", "warnings", "work"],
-    &["lease", "presync", "view", "write_behind"],
+    &["lease", "presync", "space", "view", "write_behind"],
     // The access to the catalog, and the parts that need little else.
     &["client", "command_rules"],
     &["cores", "integrity", "merging", "mismatches", "moments", "naming", "reporter", "rollback"],
@@ -83,6 +83,7 @@ const VIEWS_OF_PARTS: &[(&str, &[&str])] = &[
     ("recovering", &["node", "network", "groups", "local", "integrity", "storage"]),
     ("reporter", &["local"]),
     ("rollback", &["membership"]),
+    ("space", &["network", "groups", "local", "storage"]),
     ("splitter", &["groups", "local", "integrity", "storage"]),
     ("survey", &["node", "network", "groups", "local"]),
     ("watchdog", &["node", "network", "local", "storage"]),
@@ -100,6 +101,7 @@ const PURE_MODULES: &[&str] = &[
     "groups::schedule",
     "history",
     "leader::contacts",
+    "space::fills",
     "view",
 ];
 

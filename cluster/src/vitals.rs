@@ -6,6 +6,11 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
+/// The smallest reserve. It covers the writes in flight, a store's buffers and one step of a compaction.
+const RESERVE_BYTES_MIN: u64 = 64 << 20;
+/// A reserve of this size covers several seconds of writes at any speed, so it grows more slowly from here on.
+const RESERVE_BYTES_AMPLE: u64 = 4 << 30;
+
 /// The capacity and the free space of a store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -227,6 +232,30 @@ impl Space {
     #[must_use]
     pub const fn used(&self) -> u64 {
         self.capacity.saturating_sub(self.free)
+    }
+
+    /// Returns whether the disk will soon be so full that its partitions accept no new data. A store should then free
+    /// its obsolete data, even if that costs more work than usual.
+    #[must_use]
+    pub fn is_low(&self) -> bool {
+        self.free < 2 * self.reserve()
+    }
+
+    /// The space that clients must not fill, so that deletions, compactions and copies keep working.
+    pub(crate) fn reserve(&self) -> u64 {
+        let bytes_max = RESERVE_BYTES_AMPLE.max(self.capacity / 50);
+        (self.capacity / 10).clamp(RESERVE_BYTES_MIN, bytes_max).min(self.capacity / 4)
+    }
+
+    /// The free space beyond the reserve.
+    pub(crate) fn usable(&self) -> u64 {
+        self.free.saturating_sub(self.reserve())
+    }
+
+    /// A store becomes full a little inside its reserve, so that small changes do not switch the result back and forth.
+    pub(crate) fn is_full(&self, was_full: bool) -> bool {
+        let reserve = self.reserve();
+        self.free < if was_full { reserve } else { reserve - reserve / 8 }
     }
 
     pub(crate) fn used_percent(&self) -> usize {

@@ -88,6 +88,8 @@ const fn has_public_text(kind: ProblemKind) -> bool {
             | ProblemKind::NoMajority
             | ProblemKind::NoSoundCopy
             | ProblemKind::NoLeader
+            | ProblemKind::Full
+            | ProblemKind::LowSpace
             | ProblemKind::RequestsFail
             | ProblemKind::Outage
             | ProblemKind::NodeUnhealthy

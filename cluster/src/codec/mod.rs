@@ -78,6 +78,17 @@ pub(crate) fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> 
     }
 }
 
+/// Decodes the next extension, unless the bytes have ended.
+pub(crate) fn take_extension<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<Option<T>> {
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+
+    let (extension, rest) = postcard::take_from_bytes(bytes).map_err(|error| corrupt(&error.to_string()))?;
+    *bytes = rest;
+    Ok(Some(extension))
+}
+
 /// Whether the bytes start like an enum's variant with this number, which must be below 128.
 pub(crate) fn starts_with_variant(bytes: &[u8], number: u8) -> bool {
     bytes.starts_with(&variant(number))

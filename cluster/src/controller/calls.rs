@@ -7,6 +7,7 @@ use super::integrity::{Auditor, Verifier, trails};
 use super::leader::{CatalogLeader, Contact};
 use super::messages::{Briefing, Message, Presence};
 use super::recovering::Participant;
+use super::space::SpaceGuard;
 use super::survey::NodeReporter;
 use super::{command_rules, merging, mismatches, moments, presync, survey};
 use crate::codec::{Tagged, encode, starts_with_variant};
@@ -38,6 +39,7 @@ pub(super) struct CallServer {
     integrity: ReplicaIntegrity,
     storage: Storage,
     auditor: Arc<Auditor>,
+    space: Arc<SpaceGuard>,
     importer: Importer,
     cluster: Option<ClusterCalls>,
     /// Each call that may wait for the store holds a clone.
@@ -59,7 +61,12 @@ pub(super) struct ClusterCalls {
 }
 
 impl CallServer {
-    pub(super) fn new(views: &NodeViews, auditor: &Arc<Auditor>, cluster: Option<ClusterCalls>) -> CallServer {
+    pub(super) fn new(
+        views: &NodeViews,
+        auditor: &Arc<Auditor>,
+        space: &Arc<SpaceGuard>,
+        cluster: Option<ClusterCalls>,
+    ) -> CallServer {
         views.network.accept_greetings(|call| starts_with_variant(call, GREETING_VARIANT));
 
         CallServer {
@@ -70,6 +77,7 @@ impl CallServer {
             integrity: views.integrity.clone(),
             storage: views.storage.clone(),
             auditor: Arc::clone(auditor),
+            space: Arc::clone(space),
             importer: Importer::new(views),
             cluster,
             store_calls: Arc::default(),
@@ -147,6 +155,11 @@ impl CallServer {
                 }
             }
             Message::Moment(request) => moments::serve(&self.groups, &self.storage, request, call).await,
+            Message::Fill(Tagged(report)) => {
+                if let Some(own) = self.space.handle_report(sender, report) {
+                    call.reply(encode(&Tagged(own)));
+                }
+            }
             Message::Ping => call.reply(data),
             Message::Sync => drop(syncs.try_send(call)),
             message => {
@@ -212,7 +225,7 @@ impl ClusterCalls {
             Message::Brief => Briefing::encode(self.leader.briefing()),
             Message::Confirm(..) | Message::Integrity(_) | Message::Ping | Message::Sync => return None,
             Message::Import(..) | Message::Compact(_) | Message::Trails(_) | Message::Rules(_) => return None,
-            Message::Moment(_) => return None,
+            Message::Moment(_) | Message::Fill(_) => return None,
         })
     }
 }

@@ -86,6 +86,8 @@ pub(crate) enum Message {
     /// Asks a node without a catalog whether it supports checked commands. The reply is a tagged [`RulesReply`].
     Rules(Tagged<RulesCall>),
     Moment(MomentCall),
+    /// Reports whether the sender's store is full. The reply is the same about the receiver.
+    Fill(Tagged<FillReport>),
 }
 
 impl Message {
@@ -118,6 +120,7 @@ impl Message {
                 | Message::Led { .. }
                 | Message::Brief
                 | Message::Trails(_)
+                | Message::Fill(_)
                 | Message::Moment(MomentCall::Pause(_) | MomentCall::Resume(_) | MomentCall::Inspect(_))
                 | Message::Integrity(IntegrityCall::List { .. })
         )
@@ -403,6 +406,12 @@ pub(super) struct RulesReply {
     /// Whether the node has stored that all commands in the range are checked.
     pub(super) is_checked: bool,
     pub(super) has_partitions: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct FillReport {
+    pub(super) is_full: bool,
 }
 
 /// A call of a backup from one moment. Unless a variant names its reply, the reply is empty.

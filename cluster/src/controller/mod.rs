@@ -37,6 +37,7 @@ mod probes;
 mod recovering;
 mod reporter;
 mod rollback;
+mod space;
 mod splitter;
 mod survey;
 mod view;
@@ -79,17 +80,21 @@ use conflicts::Conflicts;
 use enrollment::Enrollment;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
-use futures_util::future::{OptionFuture, join, join3, join4, join5};
+use futures_util::future::{OptionFuture, join, join3, join5};
 use groups::{GroupLeader, Placing, Replicas, Reporting};
 use integrity::{Auditor, Investigator, Verifier, trails};
 use leader::{CatalogLeader, PollServer};
 use naming::Relocation;
 use probes::Probes;
 use reporter::Reporter;
+use space::SpaceGuard;
 use std::sync::Arc;
 use survey::NodeReporter;
 use warnings::Warnings;
 use watchdog::Watchdog;
+
+/// Without a `policy_interval`, a node measures a store with much free space once in this many poll intervals.
+const SPACE_INTERVALS: u32 = 20;
 
 /// The parts that the methods of `Cluster` call. No part receives this struct.
 #[derive(Clone)]
@@ -117,12 +122,13 @@ pub(crate) fn for_partitioned_node(
     let views = Arc::new(NodeViews::new(router));
     let auditor = Arc::new(Auditor::new(&views));
     let replicas = Replicas::new(&views, &auditor, GroupLeader::new(&views, &auditor, None), None);
-    let calls = CallServer::new(&views, &auditor, None);
+    let space = Arc::new(SpaceGuard::new(&views, views.context.poll_interval() * SPACE_INTERVALS));
+    let calls = CallServer::new(&views, &auditor, &space, None);
 
     Box::pin(async move {
         let NodeViews { node, network, groups, local, integrity, storage, .. } = &*views;
 
-        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls);
+        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls, space);
         let creation = first.map(|first| first_partition::create_or_join(node, network, local, storage, first));
         let rules = command_rules::run(groups, local, storage);
         let trails = trails::report_trails(network, local, integrity, messages::message_bytes(entry_bytes_max));
@@ -166,6 +172,7 @@ pub(crate) fn for_cluster(
     let conflicts = Arc::new(Conflicts::new(&views));
     let faults = Arc::new(ReplicaFaults::default());
     let warnings = Arc::new(Warnings::default());
+    let space = Arc::new(SpaceGuard::new(&views, policy_interval));
 
     // These parts enter the cluster, and follow or lead its catalog.
     let naming = Naming::new(&views, &catalog, &addresses);
@@ -180,7 +187,7 @@ pub(crate) fn for_cluster(
     };
     let bootstrap = Arc::new(Bootstrap::new(&views, &catalog, &addresses, &conflicts, &naming, config, history));
     let discovery = Arc::new(Discovery::new(&views, &catalog, &bootstrap, &addresses, &conflicts, &warnings));
-    let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, policy_interval, slow_after));
+    let watchdog = Arc::new(Watchdog::new(&views, &catalog, &auditor, &faults, &space, slow_after));
     let writer = Arc::new(MetadataWriter::new(&views, setup.label, supported, metadata));
     let mut follower = CatalogFollower::new(&views, &catalog, &addresses, &faults, &warnings, &writer, initial_nodes);
     let polls = PollServer::new(&views, &catalog, &addresses, &conflicts);
@@ -196,7 +203,7 @@ pub(crate) fn for_cluster(
 
     let node_reporter = NodeReporter::new(&views, &catalog, &watchdog, list_jobs);
     let cluster_calls = ClusterCalls::new(&views, &catalog, &bootstrap, &leader, &verifier, node_reporter);
-    let calls = CallServer::new(&views, &auditor, Some(cluster_calls));
+    let calls = CallServer::new(&views, &auditor, &space, Some(cluster_calls));
     let probes = Arc::new(Probes::new(&views, &catalog, &conflicts));
     let handles = Handles {
         views: Arc::clone(&views),
@@ -215,7 +222,7 @@ pub(crate) fn for_cluster(
     let work = async move {
         let NodeViews { node, network, groups, membership, local, integrity, storage, .. } = &*views;
 
-        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls);
+        let partitions = run_partitions(Arc::clone(&views), Arc::clone(&auditor), replicas, calls, space);
         let following = async {
             bootstrap.run(&warnings).await;
 
@@ -255,7 +262,13 @@ fn prepare_views(views: &NodeViews, prepared: &PreparedCluster) {
 }
 
 /// Runs the tasks that a node needs with or without a catalog.
-async fn run_partitions(views: Arc<NodeViews>, auditor: Arc<Auditor>, replicas: Replicas, calls: CallServer) {
+async fn run_partitions(
+    views: Arc<NodeViews>,
+    auditor: Arc<Auditor>,
+    replicas: Replicas,
+    calls: CallServer,
+    space: Arc<SpaceGuard>,
+) {
     let NodeViews { context, node, network, local, storage, .. } = &*views;
 
     let visits = groups::visit_groups(context, local, &replicas);
@@ -264,5 +277,5 @@ async fn run_partitions(views: Arc<NodeViews>, auditor: Arc<Auditor>, replicas: 
     let timers = join(presync::sync_at_intervals(storage), pings);
     let marks = join(auditor.watch_known_damage(), auditor.save_marks());
 
-    join4(groups, timers, marks, write_behind::store_catalog(storage)).await;
+    join5(groups, timers, marks, space.run(), write_behind::store_catalog(storage)).await;
 }

@@ -30,6 +30,8 @@ const BISECTIONS_MAX: usize = 24;
 const IDS_PER_ALLOCATION: u32 = 64;
 /// A sweep over the sizes of all partitions takes at least this many policy intervals.
 const SWEEP_WINDOWS_MIN: u32 = 16;
+/// A full partition is split until this many of its parts fit on its leader's disk, so that new nodes can share them.
+const FULL_PARTS_PER_DISK: u64 = 8;
 
 pub(crate) struct Splitter {
     context: NodeContext,
@@ -128,7 +130,8 @@ impl Splitter {
             return Work::Done;
         }
 
-        let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
+        let is_full = record.is_full;
+        let is_oversized = is_full || usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| is_worth_reporting(&settings, usage, Usage { load: activity.load, ..usage })) {
@@ -143,7 +146,12 @@ impl Splitter {
         let key_bytes_max = self.key_bytes_max;
 
         let epoch = self.integrity.epoch();
-        let measure = move |store: &BlockingStore| measure(store, group, &range, &settings, samples, key_bytes_max);
+        let measure = move |store: &BlockingStore| {
+            let space = if is_full { store.store().space()? } else { None };
+            let share = space.map_or(u64::MAX, |space| space.capacity / FULL_PARTS_PER_DISK);
+
+            measure(store, group, &range, settings.split_bytes.min(share), samples, key_bytes_max)
+        };
         let (bytes, key) = match self.storage.unblock(measure).await {
             Ok(measured) => measured,
             Err(error) => {
@@ -180,7 +188,7 @@ fn measure(
     blocking: &BlockingStore,
     group: GroupId,
     range: &KeyRange,
-    settings: &SharedSettings,
+    split_bytes: u64,
     samples: Option<Samples>,
     key_bytes_max: usize,
 ) -> io::Result<(u64, Option<Bytes>)> {
@@ -193,7 +201,7 @@ fn measure(
     let bytes = size.bytes;
 
     match samples.filter(Samples::can_be_divided) {
-        _ if bytes > settings.split_bytes => Ok((bytes, keys.near_middle(range, size)?)),
+        _ if bytes > split_bytes => Ok((bytes, keys.near_middle(range, size)?)),
         Some(samples) => {
             let middle = keys.near_middle(range, size)?;
             let middle_of = |part: &KeyRange| keys.near_middle(part, store.measure(part)?);

@@ -197,6 +197,7 @@ fn apply_part(
             }
             Ok(Command::Expire { epoch }) => partition.expire(epoch, 1),
             Ok(Command::EndEpoch { epoch }) => partition.expire(epoch, EPOCHS_KEPT),
+            Ok(Command::SetFull(is_full)) => partition.set_full(is_full),
             Ok(command) => {
                 // Any other command gets a separate batch, because it may clear a range or take a view of the store.
                 partition.commit_so_far(&mut scratch.effects)?;
@@ -272,6 +273,7 @@ pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries:
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch, 1)),
             Some(Command::EndEpoch { epoch }) => drop(partition.expire(epoch, EPOCHS_KEPT)),
+            Some(Command::SetFull(is_full)) => drop(partition.set_full(is_full)),
             Some(Command::Judge { range, rulings }) => drop(partition.judge(&range, &rulings, entry.index)),
             Some(Command::DeleteRange { range, token }) => {
                 partition.commit_so_far(&mut Effects::new())?;
@@ -388,7 +390,8 @@ impl Applying<'_, '_> {
         }
 
         let is_checked = writes.is_some();
-        let request = Request { is_checked, writes, ..Request::of(key, data, &record.descriptor, position) };
+        let is_full = is_checked && record.is_full;
+        let request = Request { is_checked, is_full, writes, ..Request::of(key, data, &record.descriptor, position) };
 
         match self.transaction.batch()?.apply(request) {
             Ok(response) => Ok(Reply::Response(response)),
@@ -399,11 +402,15 @@ impl Applying<'_, '_> {
     /// Returns the reply to a command that fails alone. Any other error stops the replica.
     #[cold]
     fn handle_error(&self, mut error: io::Error, index: LogIndex, is_checked: bool) -> io::Result<Reply> {
-        if StoreErrorKind::of(&error) == Some(StoreErrorKind::BadCommand) {
+        let kind = StoreErrorKind::of(&error);
+        let needs_space = kind == Some(StoreErrorKind::PartitionFull);
+
+        if needs_space || kind == Some(StoreErrorKind::BadCommand) {
             if is_checked {
                 let record = &self.hosted.record;
                 let error = error.to_string().chars().take(ERROR_CHARS_MAX).collect();
-                let failure = FailedCommand { group: record.group(), index, members: record.members.clone(), error };
+                let failure =
+                    FailedCommand { group: record.group(), index, members: record.members.clone(), error, needs_space };
                 return Ok(Reply::CommandFailed(Box::new(failure)));
             }
 
@@ -420,6 +427,15 @@ impl Applying<'_, '_> {
         let (group, is_serving) = (self.hosted.record.group(), self.hosted.record.is_serving());
         if is_serving && self.transaction.with_aux_state(group, |aux_state, _| aux_state.expire(epoch, kept)) {
             self.limit_legacy_sessions(0);
+        }
+        Reply::Record(Arc::clone(&self.hosted.record))
+    }
+
+    /// A frozen source must not change, as in [`expire`](Self::expire).
+    fn set_full(&mut self, is_full: bool) -> Reply {
+        let record = &self.hosted.record;
+        if record.is_serving() && record.is_full != is_full {
+            self.set_record(Record { is_full, ..Record::clone(record) });
         }
         Reply::Record(Arc::clone(&self.hosted.record))
     }
@@ -503,7 +519,8 @@ impl Applying<'_, '_> {
             | Command::WriteOnce { .. }
             | Command::WriteUnique { .. }
             | Command::Expire { .. }
-            | Command::EndEpoch { .. } => {
+            | Command::EndEpoch { .. }
+            | Command::SetFull(_) => {
                 unreachable!("the caller applies the commands that can share a batch")
             }
         };

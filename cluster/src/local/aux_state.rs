@@ -2,7 +2,7 @@
 
 use super::journal::{Journal, JournalWrite, StoredDedup};
 use super::records::Key;
-use crate::codec::{corrupt, encode, encode_extended, take};
+use crate::codec::{encode, encode_extended, take, take_extension};
 use crate::erased::OrderedMap;
 use crate::lock::{GroupMap, Published, lock};
 use crate::migrate::{LastCommand, LegacySessions};
@@ -10,7 +10,6 @@ use crate::partition::{ClientId, Dedup, Fence, Horizons, Session, SessionId, Ses
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -181,16 +180,6 @@ impl AuxState {
             .for_each(|(number, (attempt, chunk))| _ = self.stage(group, (attempt, number), chunk, records));
         Ok(())
     }
-}
-
-fn take_extension<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> io::Result<Option<T>> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-
-    let (extension, rest) = postcard::take_from_bytes(bytes).map_err(|error| corrupt(&error.to_string()))?;
-    *bytes = rest;
-    Ok(Some(extension))
 }
 
 #[derive(Default)]

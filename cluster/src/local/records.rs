@@ -24,7 +24,7 @@ use std::sync::Arc;
 pub(crate) enum Key {
     /// `NodeId`. The first write to a store creates this record.
     Owner,
-    /// `(Record, bool)`. The flag is `Hosted::is_detached`.
+    /// `(Record, bool)`. The flag is `Hosted::is_detached`. A full partition extends it by `true`, in format 4.
     Partition(GroupId),
     /// `(LogIndex, Term)`. It is separate from the partition's record, because it changes with every command.
     Position(GroupId),
@@ -115,7 +115,10 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
-            Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
+            Key::Partition(_) => {
+                let ((record, is_detached), is_full) = decode_extended::<(Record, bool), bool>(&value)?;
+                partitions.push((Arc::new(Record { is_full: is_full == Some(true), ..record }), is_detached));
+            }
             Key::Position(group) => positions.read_position(group, &value)?,
             Key::Positions(block) => positions.read_block(block, &value)?,
             Key::LegacySession(group, client) => _ = loaded.aux_state(group).legacy.insert(client, decode(&value)?),

@@ -27,6 +27,8 @@ pub struct StoredPartition {
     pub position: LogPosition,
     /// Whether the partition has not been absorbed on this node.
     pub owns_keys: bool,
+    /// Whether its log says that it is full.
+    pub is_full: bool,
     /// Whether it is a frozen source.
     pub is_frozen: bool,
     /// Whether it takes no part in a merge or a restore.
@@ -92,6 +94,7 @@ pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredP
         members: Arc::clone(&record.members.configuration),
         position: row.position(),
         owns_keys: record.phase != Phase::Merged,
+        is_full: record.is_full,
         is_frozen: matches!(record.phase, Phase::Frozen(_)),
         is_idle: record.phase == Phase::Serving,
         is_importing: record.import().is_some(),

@@ -3,13 +3,14 @@
 //! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded auxiliary
 //! state and that state, and continues with the application's snapshot. The catalog has an empty header, and its whole
 //! state takes the place of the auxiliary state.
-//! A partition's header is extended by the bytes per second that clients write to the sender.
+//! A partition's header is extended by the bytes per second that clients write to the sender, and then by `true` if
+//! the partition is full.
 
 use super::gate::Scope;
 use super::metered_sink::MeteredSink;
 use super::{DataEpoch, Hosted, Local, LocalGroups, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
-use crate::codec::{corrupt, decode_extended, encode_extended};
+use crate::codec::{corrupt, decode_extended, encode_extended, take_extension};
 use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Phase, Record};
@@ -77,7 +78,16 @@ fn header_of(local: &Local, record: &Record) -> Bytes {
     let prefix = if local.command_rules.checks_any_of(&record.descriptor.range) { CHECKED_PREFIX } else { &[] };
     let write_rate = local.pacer().write_rate();
 
-    [prefix, &encode_extended(record, Some(write_rate))].concat().into()
+    [prefix, &encode_extended(&(record, write_rate), record.is_full.then_some(true))].concat().into()
+}
+
+/// Returns the record and the write rate of a header without its prefix.
+fn decode_header(header: &[u8]) -> io::Result<(Record, Option<u64>)> {
+    let (record, mut rest) = crate::codec::take(header)?;
+    let write_rate = take_extension(&mut rest)?;
+    let is_full = take_extension(&mut rest)?.unwrap_or(false);
+
+    Ok((Record { is_full, ..record }, write_rate))
 }
 
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -89,7 +99,7 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     if group == CATALOG {
         return Ok(Offer::Accept(Box::new(sink)));
     }
-    let decoded = decode_extended::<Record, u64>(checked_header.unwrap_or(header)).ok();
+    let decoded = decode_header(checked_header.unwrap_or(header)).ok();
     let Some((record, write_rate)) = decoded.filter(|(record, _)| record.group() == group) else {
         return Ok(Offer::Reject);
     };

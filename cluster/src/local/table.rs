@@ -140,6 +140,8 @@ pub(crate) struct Table {
     partitions: Partitions,
     /// The partitions that own keys, by their first key.
     owners: OrderedMap<Bytes, GroupId>,
+    /// The number of partitions that are full.
+    full: usize,
 }
 
 impl Deref for Table {
@@ -159,6 +161,10 @@ impl Table {
     /// The partitions that own keys, in the order of their keys.
     pub(crate) fn owners(&self) -> impl Iterator<Item = &Row> {
         self.owners.values().filter_map(|group| self.get(*group))
+    }
+
+    pub(crate) const fn has_full_partitions(&self) -> bool {
+        self.full > 0
     }
 
     /// The partitions that own a key in `range`.
@@ -205,8 +211,12 @@ impl Table {
             None => self.partitions.rows.remove(group),
         };
 
+        let count_full = |row: &Option<Arc<Row>>| usize::from(row.as_ref().is_some_and(|row| row.record.is_full));
+        self.full = self.full + count_full(&new) - count_full(&old);
+
         if let (Some(old), Some(new)) = (&old, &new)
             && old.is_detached == new.is_detached
+            && old.record.is_full == new.record.is_full
             && (&old.record.descriptor, &old.record.members, old.record.phase)
                 == (&new.record.descriptor, &new.record.members, new.record.phase)
         {

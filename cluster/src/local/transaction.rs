@@ -373,7 +373,9 @@ impl<'a> Transaction<'a> {
 
     pub(super) fn put(&mut self, hosted: Hosted) {
         let group = hosted.record.group();
-        self.records.insert(Key::Partition(group), Some(encode(&(&hosted.record, hosted.is_detached))));
+        let value = encode_extended(&(&hosted.record, hosted.is_detached), hosted.record.is_full.then_some(true));
+
+        self.records.insert(Key::Partition(group), Some(value));
         self.advance(hosted);
     }
 

@@ -37,6 +37,8 @@ const WRITE_UNIQUE: u8 = 14;
 const DELETE_RANGE: u8 = 16;
 /// The number of the variant [`Command::Apply`].
 const APPLY: u8 = 20;
+/// The number of the variant [`Command::SetFull`].
+const SET_FULL: u8 = 21;
 /// Maximum size of an encoded `Option<Token>`.
 const TOKEN_BYTES_MAX: usize = 72;
 
@@ -63,6 +65,10 @@ pub(crate) struct Record {
     /// The newest stamp of a legacy session that was evicted.
     pub(crate) horizon: u64,
     pub(crate) sessions_max: u32,
+    /// See [`Request::is_full`](crate::Request::is_full). It extends the stored record and the header of a snapshot.
+    /// A record in a reply lacks it.
+    #[serde(skip)]
+    pub(crate) is_full: bool,
 }
 
 /// A partition's part in a merge or a restore. A merge's left partition is its target, and the right one its source.
@@ -187,6 +193,8 @@ pub(crate) enum Command {
         data: Bytes,
         token: Option<Token>,
     },
+    /// Changes [`Record::is_full`]. It is proposed only if the partition's commands are checked.
+    SetFull(bool),
 }
 
 /// A command of the application, as one of the variants [`Command::Apply`], [`Command::WriteUnique`] and
@@ -207,6 +215,8 @@ pub(crate) struct FailedCommand {
     pub(crate) index: LogIndex,
     pub(crate) members: Members,
     pub(crate) error: String,
+    /// Whether the store has rejected the command only because the partition is full.
+    pub(crate) needs_space: bool,
 }
 
 /// The kind of view that a capture takes.
@@ -333,9 +343,10 @@ impl Command {
         }
     }
 
-    /// Whether these bytes encode an application's command or the end of an epoch, which affect no other partition.
+    /// Whether these bytes encode an application's command, the end of an epoch or a `SetFull`. They affect no other
+    /// partition, and can share a batch.
     pub(crate) fn is_write(bytes: &[u8]) -> bool {
-        [APPLY, 0, 8, 9, WRITE_UNIQUE, 15].into_iter().any(|number| starts_with_variant(bytes, number))
+        [APPLY, 0, 8, 9, WRITE_UNIQUE, 15, SET_FULL].into_iter().any(|number| starts_with_variant(bytes, number))
     }
 
     /// Whether these bytes encode a command that a node holds back while a backup starts.
@@ -441,7 +452,7 @@ impl TryFrom<(Bytes, LogIndex)> for Members {
 
 impl Record {
     pub(crate) const fn new(descriptor: Descriptor, members: Members, sessions_max: u32) -> Record {
-        Record { descriptor, members, phase: Phase::Serving, absorbed: None, horizon: 0, sessions_max }
+        Record { descriptor, members, phase: Phase::Serving, absorbed: None, horizon: 0, sessions_max, is_full: false }
     }
 
     pub(crate) const fn group(&self) -> GroupId {
@@ -481,7 +492,8 @@ impl Record {
         }
         let (left, right) = self.descriptor.split(key, child);
         let members = Members::initial(Configuration::clone(&self.members.configuration).preferring(leader));
-        let child = Record { horizon: self.horizon, ..Record::new(right, members, self.sessions_max) };
+        let child =
+            Record { horizon: self.horizon, is_full: self.is_full, ..Record::new(right, members, self.sessions_max) };
         Ok([Record { descriptor: left, ..self.clone() }, child])
     }
 
@@ -548,6 +560,7 @@ impl Record {
             phase: Phase::Serving,
             absorbed: Some(source.group()),
             horizon: self.horizon.max(source.horizon),
+            is_full: self.is_full || source.is_full,
             ..self.clone()
         }
     }
@@ -581,6 +594,11 @@ mod tests {
         let token = Token::Id { id: [0; 16], fence: Fence::default(), bytes_max: 1 };
         let unique = Command::WriteUnique { key: Bytes::new(), data: Bytes::new(), token };
         assert!([unique, Command::EndEpoch { epoch: 0 }].iter().all(|command| Command::is_write(&encode(command))));
+    }
+
+    #[test]
+    fn the_flag_of_a_full_partition_shares_a_batch() {
+        assert!(Command::is_write(&encode(&Command::SetFull(true))));
     }
 
     #[test]

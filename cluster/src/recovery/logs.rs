@@ -114,6 +114,7 @@ fn keeps_range(entry: &Entry) -> bool {
             | Command::DeleteRange { .. }
             | Command::Expire { .. }
             | Command::EndEpoch { .. }
+            | Command::SetFull(_)
             | Command::Capture { .. }
             | Command::Judge { .. }
             | Command::BeginMerge { .. }

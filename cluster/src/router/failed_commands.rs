@@ -15,13 +15,14 @@ use std::collections::BTreeSet;
 impl Attempts<'_> {
     /// Returns the error for the caller.
     pub(super) async fn confirm_failure(&mut self, failure: &FailedCommand) -> RequestError {
-        let FailedCommand { group, index, error, .. } = failure;
+        let FailedCommand { group, index, error, needs_space, .. } = failure;
+        let cause = if *needs_space { Cause::DiskFull } else { Cause::CommandFailed };
 
         // A failed command leaves no session, so an earlier attempt that is still in flight would run again.
         let doubt = if self.may_be_applied {
             "an earlier attempt of this request may succeed".to_owned()
         } else if self.has_majority_failed(failure).await {
-            return Problem::new(Cause::CommandFailed, error).into_failed();
+            return Problem::new(cause, error).into_failed();
         } else {
             format!(
                 "no majority has confirmed the failure of entry {index} in partition {group}; check the cluster's status"
@@ -29,7 +30,7 @@ impl Attempts<'_> {
         };
 
         self.may_be_applied = true;
-        Problem::new(Cause::CommandFailed, format_args!("{error} (on the leader, but {doubt})")).into_unknown()
+        Problem::new(cause, format_args!("{error} (on the leader, but {doubt})")).into_unknown()
     }
 
     async fn has_majority_failed(&self, failure: &FailedCommand) -> bool {

@@ -5,7 +5,7 @@
 
 use super::facts::{Host, Policy};
 use crate::erased::OrderedMap;
-use crate::vitals::SpaceAccount;
+use crate::vitals::{Space, SpaceAccount};
 use raftyard_node::NodeId;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -96,16 +96,25 @@ impl Ledger {
 
     /// Whether a node uses at most `percent` of its capacity if it gets its current copies and `bytes`. Deleted
     /// replicas count until their space is free. A node that reports no capacity has space for anything.
+    ///
+    /// A copy also stays clear of the node's reserve, or the node would have to pass it on.
     pub(super) fn fits(&self, host: &Host, bytes: u64, percent: u64) -> bool {
-        !exceeds(host, percent, |used| used.max(self.totals(host).expected).saturating_add(bytes))
+        let free_min = |space: Space| space.reserve() + space.reserve() / 2;
+        !exceeds(host, percent, free_min, |used| used.max(self.totals(host).expected).saturating_add(bytes))
     }
 
-    /// Whether a node still uses more than `percent` when it has freed the replicas that have left or are leaving.
+    /// Whether a node still uses more than `percent`, or some of its reserve, when it has freed the replicas that have
+    /// left or are leaving. A full node thus gives up replicas until it is no longer full, whatever the settings are.
     pub(super) fn stays_above(&self, host: &Host, percent: u64) -> bool {
-        exceeds(host, percent, |used| {
-            let totals = self.totals(host);
-            used.saturating_sub(totals.outgoing).saturating_sub(totals.unfreed)
-        })
+        exceeds(
+            host,
+            percent,
+            |space| space.reserve(),
+            |used| {
+                let totals = self.totals(host);
+                used.saturating_sub(totals.outgoing).saturating_sub(totals.unfreed)
+            },
+        )
     }
 
     fn totals(&self, host: &Host) -> SpaceAccount {
@@ -113,9 +122,11 @@ impl Ledger {
     }
 }
 
-fn exceeds(host: &Host, percent: u64, estimate: impl Fn(u64) -> u64) -> bool {
+fn exceeds(host: &Host, percent: u64, free_min: fn(Space) -> u64, estimate: impl Fn(u64) -> u64) -> bool {
     let Some(space) = host.space else { return false };
-    u128::from(estimate(space.used())) * 100 > u128::from(space.capacity) * u128::from(percent)
+    let used = estimate(space.used());
+
+    u128::from(used) * 100 > u128::from(space.capacity) * u128::from(percent) || used > space.capacity - free_min(space)
 }
 
 impl Account {

@@ -63,6 +63,8 @@ impl ClusterStatus {
             time,
             is_partial: false,
             has_diagnoses: false,
+            full: Vec::new(),
+            full_count: 0,
         }
     }
 
@@ -92,6 +94,12 @@ impl ClusterStatus {
 
         sources.describe_catalog(&mut self.catalog);
         self.add_up_replicas();
+
+        for report in survey.iter().flat_map(|survey| survey.reports.values()) {
+            self.full.extend(&report.fields.full);
+            self.full_count = self.full_count.saturating_add(report.fields.full_count);
+        }
+        self.full.sort_unstable();
 
         if let Some(manifest) = manifest {
             self.identity = Some(manifest.identity);

@@ -1,6 +1,6 @@
 //! The metrics of a cluster. The number of series does not depend on the number of partitions.
 
-use super::{ClusterStatus, NodeStatus, ProblemKind};
+use super::{ClusterProblem, ClusterStatus, NodeStatus, ProblemKind};
 use crate::scheduler::OperationState;
 use crate::vitals::NodeCondition;
 use raftyard_node::metrics::{Family, Value::Gauge};
@@ -124,6 +124,11 @@ impl ClusterStatus {
                 "The share of the store's capacity that is in use, or 0 if it is unknown.",
                 &|node| node.space.map_or(0, |space| space.used_percent()),
             ),
+            per_node("partition_node_low_space", "1 if the status warns that the store is filling up.", &|node| {
+                let is_warning =
+                    |own: &ClusterProblem| own.kind == ProblemKind::LowSpace && own.node == Some(node.spec.id);
+                self.problems.iter().any(is_warning).into()
+            }),
             per_node("partition_node_replicas", "Partitions with a voter on the node.", &|node| node.replicas),
             per_node("partition_node_leaders", "Partitions that the node leads.", &|node| node.leaders),
             per_node("partition_node_bytes", "The size of the node's voters.", &|node| node.usage.bytes as usize),

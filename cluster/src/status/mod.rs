@@ -28,7 +28,7 @@ use crate::scheduler::{OperationState, OperationStatus};
 use crate::settings::SharedSettings;
 use crate::vitals::{NodeCondition, Space};
 use raftyard_node::settings::IoDriver;
-use raftyard_node::{Configuration, Member, NodeId};
+use raftyard_node::{Configuration, GroupId, Member, NodeId};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -82,6 +82,9 @@ pub struct ClusterStatus {
     pub is_partial: bool,
     /// Whether the catalog's leader has replied with its diagnoses.
     has_diagnoses: bool,
+    /// Some of the partitions that are full, and the number of all of them.
+    full: Vec<GroupId>,
+    full_count: usize,
 }
 
 /// The group that stores the lists of the nodes and the partitions. Without it, the partitions keep serving, but the

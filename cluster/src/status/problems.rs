@@ -7,6 +7,7 @@ use crate::display::{counted, duration, ids, named_nodes, printable};
 use crate::erased::{OrderBy, OrderedMap};
 use crate::quarantine::Divergence;
 use crate::scheduler::{OperationReason, OperationState};
+use raftyard_node::notation::size;
 use raftyard_node::{GroupId, NodeId};
 use std::fmt;
 
@@ -58,6 +59,8 @@ pub enum ProblemKind {
     NoSoundCopy,
     /// See [`PartitionProblem::NoLeader`].
     NoLeader,
+    /// Some partitions are [full](crate::Request::is_full), so they serve only reads and deletions.
+    Full,
     /// Valid requests have failed on some node within the last 40 poll intervals. Each cause is one problem.
     RequestsFail,
     /// See [`ClusterStatus::is_waiting_for_nodes`].
@@ -76,6 +79,8 @@ pub enum ProblemKind {
     Unchecked,
     /// A repair or a drain cannot continue.
     OperationStuck,
+    /// A node's store has reached `fill_percent_max`, or its space [is low](crate::Space::is_low).
+    LowSpace,
     /// See [`PartitionProblem::TooLarge`].
     TooLarge,
     /// See [`PartitionProblem::DividesUnit`].
@@ -92,6 +97,7 @@ impl ProblemKind {
         Self::NoMajority,
         Self::NoSoundCopy,
         Self::NoLeader,
+        Self::Full,
         Self::RequestsFail,
         Self::Outage,
         Self::NodeUnhealthy,
@@ -101,6 +107,7 @@ impl ProblemKind {
         Self::ReplicaStopped,
         Self::Unchecked,
         Self::OperationStuck,
+        Self::LowSpace,
         Self::TooLarge,
         Self::DividesUnit,
     ];
@@ -116,6 +123,7 @@ impl ProblemKind {
             Self::NoMajority => "no_majority",
             Self::NoSoundCopy => "no_sound_copy",
             Self::NoLeader => "no_leader",
+            Self::Full => "full",
             Self::RequestsFail => "requests_fail",
             Self::Outage => "outage",
             Self::NodeUnhealthy => "node_unhealthy",
@@ -125,6 +133,7 @@ impl ProblemKind {
             Self::ReplicaStopped => "replica_stopped",
             Self::Unchecked => "unchecked",
             Self::OperationStuck => "operation_stuck",
+            Self::LowSpace => "low_space",
             Self::TooLarge => "too_large",
             Self::DividesUnit => "divides_unit",
         }
@@ -213,6 +222,8 @@ pub(super) fn find(status: &ClusterStatus, failures: &RequestFailures) -> Vec<Cl
 
     problems.extend(status.nodes.iter().filter_map(|node| of_node(status, node)));
     problems.extend(of_partitions(status));
+    problems.extend(of_full_partitions(status));
+    problems.extend(status.nodes.iter().filter_map(|node| of_space(status, node)));
     problems.extend(of_stopped_replicas(status));
     problems.extend(OperationState::ALL.into_iter().filter_map(|state| of_operations(status, state)));
     problems.extend(of_requests(failures));
@@ -279,6 +290,31 @@ fn of_node(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> 
     problem.node = Some(id);
     problem.advice = problem.advice.replace("NODE", &id.to_string());
     Some(problem)
+}
+
+fn of_space(status: &ClusterStatus, node: &NodeStatus) -> Option<ClusterProblem> {
+    let space = node.space?;
+    let percent = space.used_percent();
+    if !space.is_low() && (percent as u64) < status.settings.fill_percent_max {
+        return None;
+    }
+
+    let text = format!("The store of node {} is {percent}% full, and has {} left.", node.spec.id, size(space.free));
+    Some(ClusterProblem {
+        node: Some(node.spec.id),
+        ..ClusterProblem::new(ProblemKind::LowSpace, &text, remedies::SPACE)
+    })
+}
+
+fn of_full_partitions(status: &ClusterStatus) -> Option<ClusterProblem> {
+    let text = match status.full[..] {
+        [] => return None,
+        [group] => format!("Partition {group} is full, and serves only reads and deletions."),
+        _ => format!("{} are full, and serve only reads and deletions.", counted(status.full_count, "partition")),
+    };
+
+    let problem = ClusterProblem::new(ProblemKind::Full, &text, remedies::SPACE);
+    Some(ClusterProblem { count: status.full_count, ..problem.with_groups(status.full.iter().copied()) })
 }
 
 fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {

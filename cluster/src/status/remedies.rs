@@ -24,6 +24,7 @@ const RECOVERY: &str = "docs/runbooks/partitions.md#recover-from-the-loss-of-a-m
 const REQUESTS: &str = "docs/runbooks/partitions.md#requests-fail";
 const RESTARTS: &str = "docs/runbooks/partitions.md#restart-a-node";
 const SOUND_COPY: &str = "docs/runbooks/partitions.md#a-partition-has-no-sound-copy";
+const STORES_FULL: &str = "docs/runbooks/partitions.md#the-stores-fill-up";
 const STOPPED: &str = "docs/runbooks/recovery.md#replicas-stop-on-an-entry";
 const UNCHECKED: &str = "docs/runbooks/recovery.md#a-partition-is-unchecked";
 
@@ -48,6 +49,7 @@ pub(super) const ZONE: Remedy = remedy(
     OPERATIONS,
     "A drain keeps the spread over zones. Repair or `add` a node in that zone, or give the zone up with `remove`.",
 );
+pub(super) const SPACE: Remedy = remedy(STORES_FULL, "Delete data, enlarge the volumes, or `add` nodes.");
 pub(super) const LACKS_COPY: Remedy =
     remedy(NODES, "Bring the unhealthy nodes back, or wait until the cluster has replaced their replicas.");
 
@@ -136,7 +138,7 @@ pub(super) fn for_requests(label: &str) -> Remedy {
     let advice = match cause_of(label) {
         Cause::Overloaded | Cause::TimedOut => "If there is no other problem, lower the load or `add` a node.",
         Cause::SessionLimit => "Raise the limit that the client's error names with `set`.",
-        Cause::DiskFull => "Free space, or `add` a node.",
+        Cause::DiskFull => return SPACE,
         Cause::MachineFailed => "The client's error has the message of the store.",
         _ => "Solve the other problems first. A few such failures are normal after a node has failed.",
     };

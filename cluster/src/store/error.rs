@@ -30,7 +30,15 @@ pub enum StoreErrorKind {
     ///
     /// A command that is not [checked](crate::Request::is_checked) stops the replica instead.
     BadCommand,
+    /// The command would add data although its partition [is full](crate::Request::is_full), and the store has undone
+    /// its writes. Like `BadCommand`, but the request fails with [`Cause::DiskFull`].
+    PartitionFull,
 }
+
+/// Distinguishes a full partition, which all replicas report alike, from the full disk of one node.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct FullPartition(String);
 
 impl StoreErrorKind {
     /// Creates an error of this kind, which a method of the store can return.
@@ -41,6 +49,7 @@ impl StoreErrorKind {
             StoreErrorKind::NoSpace => (io::ErrorKind::StorageFull, Cause::DiskFull),
             StoreErrorKind::BadQuery => (io::ErrorKind::InvalidInput, Cause::InvalidRequest),
             StoreErrorKind::BadCommand => (io::ErrorKind::InvalidInput, Cause::CommandFailed),
+            StoreErrorKind::PartitionFull => return io::Error::other(FullPartition(message.to_string())),
         };
 
         io_error(kind, cause, message.to_string())
@@ -50,6 +59,10 @@ impl StoreErrorKind {
     /// for a full disk or an exceeded quota count as [`NoSpace`](StoreErrorKind::NoSpace).
     #[must_use]
     pub fn of(error: &io::Error) -> Option<StoreErrorKind> {
+        if error.get_ref().is_some_and(|inner| inner.is::<FullPartition>()) {
+            return Some(StoreErrorKind::PartitionFull);
+        }
+
         match io_cause(error, Cause::Other) {
             Cause::Corrupt => Some(StoreErrorKind::Corrupt),
             Cause::DiskFull => Some(StoreErrorKind::NoSpace),

@@ -29,7 +29,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// # Errors
 /// An error means that the storage has failed, and Raftyard stops the affected replicas. There are two exceptions,
 /// which fail only their request: any error of [`read`](PartitionStore::read), and a
-/// [`BadCommand`](crate::StoreErrorKind::BadCommand) from [`WriteBatch::apply`].
+/// [`BadCommand`](crate::StoreErrorKind::BadCommand) or [`PartitionFull`](crate::StoreErrorKind::PartitionFull) from
+/// [`WriteBatch::apply`].
 pub trait PartitionStore: Send + Sync + 'static {
     /// Returns all records, in any order.
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>>;
@@ -121,9 +122,12 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// split, merge and place partitions. To split a busy partition, it also measures parts of its range.
     fn measure(&self, range: &KeyRange) -> io::Result<Size>;
 
-    /// Returns the capacity and the free space of the store's disk. A cluster then gives the node no replica that would fill it beyond
-    /// [`fill_percent_max`](crate::ClusterConfig::fill_percent_max). Raftyard calls this once per `policy_interval`. The default returns
-    /// `None`, and the node then receives replicas until it rejects their snapshots.
+    /// Returns the capacity and the free space of the store's disk. A cluster then warns before the disk fills up,
+    /// marks the partitions as [full](Request::is_full), and gives the node no replica that would fill it beyond
+    /// [`fill_percent_max`](crate::ClusterConfig::fill_percent_max).
+    ///
+    /// Raftyard calls this once per `policy_interval`, and up to ten times per `poll_interval` when little space is
+    /// left. The default returns `None`, and the node then receives writes and replicas until the store fails.
     fn space(&self) -> io::Result<Option<Space>> {
         Ok(None)
     }
@@ -258,6 +262,12 @@ pub struct Request<'a> {
     /// version 0.2.0. Such a command must have the effect that it has on version 0.1.5, because another replica may
     /// have applied it there.
     pub is_checked: bool,
+    /// Whether the partition is full, because too few of its stores have [space](PartitionStore::space). The flag comes
+    /// from the partition's log, so all replicas see the same value for a command. It is false for a query.
+    ///
+    /// A store should then reject each command that adds data with
+    /// [`PartitionFull`](crate::StoreErrorKind::PartitionFull), and keep applying deletions.
+    pub is_full: bool,
     /// Receives the hash of a command's writes. It travels with the request, so that it passes through any wrapper.
     pub(crate) writes: Option<&'a AtomicU64>,
 }
@@ -267,7 +277,17 @@ impl<'a> Request<'a> {
     #[must_use]
     pub const fn new(key: &'a Bytes, data: &'a Bytes, range: &'a KeyRange) -> Request<'a> {
         let position = LogPosition { index: LogIndex(0), term: Term(0) };
-        Request { key, data, range, partition: GroupId(0), generation: 0, position, is_checked: true, writes: None }
+        Request {
+            key,
+            data,
+            range,
+            partition: GroupId(0),
+            generation: 0,
+            position,
+            is_checked: true,
+            is_full: false,
+            writes: None,
+        }
     }
 
     /// Reports a hash of everything that this command has written. The replicas compare these hashes, and so notice
@@ -297,6 +317,7 @@ impl<'a> Request<'a> {
             generation: *generation,
             position,
             is_checked: true,
+            is_full: false,
             writes: None,
         }
     }

@@ -46,8 +46,14 @@ struct Writes {
 
 #[derive(Debug)]
 enum Action {
-    /// The flag is [`Request::is_checked`].
-    Apply(Bytes, Bytes, Descriptor, LogPosition, bool),
+    Apply {
+        key: Bytes,
+        data: Bytes,
+        partition: Descriptor,
+        position: LogPosition,
+        is_checked: bool,
+        is_full: bool,
+    },
     Clear(KeyRange),
     /// The range of a snapshot, the range that it replaces, and its data. It is the only action of its write.
     Install(KeyRange, KeyRange, Vec<u8>),
@@ -73,9 +79,10 @@ impl Journal {
             let mut batch = empty.begin()?;
             for action in actions {
                 match action {
-                    Action::Apply(key, data, partition, position, is_checked) => {
+                    Action::Apply { key, data, partition, position, is_checked, is_full } => {
                         batch.apply(Request {
                             is_checked: *is_checked,
+                            is_full: *is_full,
                             ..Request::of(key, data, partition, *position)
                         })?;
                     }
@@ -205,11 +212,18 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        let Request { key, data, range, partition: group, generation, position, is_checked, .. } = command;
+        let Request { key, data, range, partition: group, generation, position, is_checked, is_full, .. } = command;
         let partition = Descriptor { group, range: range.clone(), generation, next: None };
 
         let response = self.batch.apply(command)?;
-        self.actions.push(Action::Apply(key.clone(), data.clone(), partition, position, is_checked));
+        self.actions.push(Action::Apply {
+            key: key.clone(),
+            data: data.clone(),
+            partition,
+            position,
+            is_checked,
+            is_full,
+        });
         Ok(response)
     }
 

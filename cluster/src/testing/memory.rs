@@ -3,6 +3,7 @@
 use crate::codec::{decode, encode};
 use crate::lock::lock;
 use crate::range::{Direction, KeyRange};
+use crate::store::error::StoreErrorKind;
 use crate::store::{PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
@@ -14,6 +15,8 @@ type Pairs = BTreeMap<Bytes, Bytes>;
 
 /// An in-memory store. A command **appends** its bytes to its key's value, so a test can see if it was applied twice. An empty
 /// command deletes the key. The response to a command or a query is the key's value. Clones share their data.
+///
+/// A partition that [is full](Request::is_full) accepts only deletions.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryStore(Arc<Mutex<Contents>>);
 
@@ -102,6 +105,10 @@ struct Batch {
 
 impl WriteBatch for Batch {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        if command.is_full && !command.data.is_empty() {
+            return Err(StoreErrorKind::PartitionFull.error("the partition is full"));
+        }
+
         let old = self.changes.get(command.key).cloned().map_or_else(|| self.store.read(command), Ok)?;
         let new: Bytes = if command.data.is_empty() { Bytes::new() } else { [&old[..], command.data].concat().into() };
         self.changes.insert(command.key.clone(), new.clone());

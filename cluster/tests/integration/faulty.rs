@@ -29,6 +29,8 @@ pub(crate) struct Faults {
     pub(crate) write_time: Duration,
     pub(crate) sync_time: Duration,
     pub(crate) space: Option<Space>,
+    /// Measuring the space fails.
+    pub(crate) hides_space: bool,
     /// The store reports its data as expired.
     pub(crate) has_expired: bool,
 }
@@ -109,6 +111,7 @@ impl PartitionStore for FaultyStore {
     }
 
     fn space(&self) -> io::Result<Option<Space>> {
-        Ok(self.faults().space)
+        let faults = self.faults();
+        if faults.hides_space { Err(io::Error::other("the space is unknown")) } else { Ok(faults.space) }
     }
 }

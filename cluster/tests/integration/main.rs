@@ -21,6 +21,7 @@ mod detours;
 mod enrollment;
 mod failed_commands;
 mod faulty;
+mod full_stores;
 mod handover;
 mod identity;
 mod isolation;

@@ -7,6 +7,7 @@ mod cancelling;
 mod layout;
 mod loading;
 mod source;
+mod space;
 mod steps;
 mod transfer;
 
@@ -68,12 +69,18 @@ pub(super) async fn restore_archive(
 
         let id = contents.restore_id();
         let state = check_cluster(cluster, id, &backup, before).await?;
+        let source = Source::new(cluster, &*archive);
+        let generation = generation_after(contents.generation, context.environment().timestamp());
+        let parts: Vec<Part> = contents.parts.into_values().collect();
+
+        // The stores already have some of the data of a restore that is resumed.
+        if state.claim().is_none() {
+            space::check_fits(cluster, &source, &parts).await?;
+        }
+
         let claim = Claim { backup: id, round: state.next_round(), nonce: context.environment().nonce() };
         amend(cluster, Amendment::BeginRestore(claim)).await?;
 
-        let source = Source::new(cluster, &*archive);
-        let generation = generation_after(contents.generation, context.environment().timestamp());
-        let parts = contents.parts.into_values().collect();
         let restorer = Restorer { cluster, splitter, job, source, parts, claim, generation };
         restorer.watch_claim().or(restorer.run()).await?;
         Ok((backup, claim))

@@ -89,6 +89,9 @@ pub(crate) struct NodeReport {
 #[serde(default)]
 pub(crate) struct ReportFields {
     pub(crate) backups: Vec<BackupEvent>,
+    /// The first of the full partitions that the node leads, and the number of all of them.
+    pub(crate) full: Vec<GroupId>,
+    pub(crate) full_count: usize,
 }
 
 /// The voters that run, but are behind in their logs or in applying them.

@@ -8,6 +8,7 @@ use super::client::CatalogClient;
 use super::faults::ReplicaFaults;
 use super::integrity::Auditor;
 use super::messages::Message;
+use super::space::SpaceGuard;
 use super::view::Placement;
 use crate::codec::encode;
 use crate::context::NodeContext;
@@ -18,7 +19,7 @@ use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::Phase;
 use crate::router::{Network, NodeViews};
-use crate::vitals::{Memory, NodeCondition, Pace, Progress, Space, Vitals};
+use crate::vitals::{Memory, NodeCondition, Pace, Progress, Vitals};
 use futures_util::future::join4;
 use pace::PaceMeter;
 use raftyard_node::errors::{CallError, NotHandled};
@@ -53,8 +54,7 @@ pub(super) struct Watchdog {
     catalog: Arc<CatalogClient>,
     auditor: Arc<Auditor>,
     faults: Arc<ReplicaFaults>,
-    /// The time between two measurements of the store's space.
-    space_interval: Duration,
+    space: Arc<SpaceGuard>,
     slow_after: Duration,
     observations: Mutex<Observations>,
 }
@@ -62,7 +62,6 @@ pub(super) struct Watchdog {
 /// What the last queries have found.
 #[derive(Debug, Default)]
 struct Observations {
-    space: Option<Space>,
     followers: u64,
     behind: Vec<(NodeId, u64)>,
     unresponsive: Vec<(NodeId, GroupId)>,
@@ -104,7 +103,7 @@ impl Watchdog {
         catalog: &Arc<CatalogClient>,
         auditor: &Arc<Auditor>,
         faults: &Arc<ReplicaFaults>,
-        space_interval: Duration,
+        space: &Arc<SpaceGuard>,
         slow_after: Duration,
     ) -> Watchdog {
         Watchdog {
@@ -116,7 +115,7 @@ impl Watchdog {
             catalog: Arc::clone(catalog),
             auditor: Arc::clone(auditor),
             faults: Arc::clone(faults),
-            space_interval,
+            space: Arc::clone(space),
             slow_after,
             observations: Mutex::default(),
         }
@@ -130,7 +129,7 @@ impl Watchdog {
     pub(super) fn vitals(&self) -> Vitals {
         let (storage, error) = self.storage_condition();
         let progress = self.progress();
-        let Observations { space, followers, behind, unresponsive, pace, .. } = &*lock(&self.observations);
+        let Observations { followers, behind, unresponsive, pace, .. } = &*lock(&self.observations);
 
         let view = self.catalog.view();
         let age = view.complete_at.map_or(Duration::MAX, |at| self.context.now().saturating_sub(at));
@@ -140,7 +139,7 @@ impl Watchdog {
         Vitals {
             storage,
             error,
-            space: *space,
+            space: self.space.measured(),
             followers: *followers,
             unreachable: self.network.reach().unreachable(),
             behind: behind.clone(),
@@ -280,20 +279,11 @@ impl Watchdog {
         found
     }
 
-    /// Measures the store's space, and writes to a store that is idle or failing. Its condition would otherwise never
-    /// change.
+    /// Writes to a store that is idle or failing. Its condition would otherwise never change.
     async fn watch_store(&self) {
         let context = &self.context;
-        let mut measure_at = Duration::ZERO;
 
         loop {
-            if context.now() >= measure_at {
-                measure_at = context.now() + self.space_interval;
-                if let Ok(space) = self.storage.unblock(|store| store.store().space()).await {
-                    lock(&self.observations).space = space.filter(|space| space.capacity > 0);
-                }
-            }
-
             if self.storage.monitor().needs_probe(self.catalog.settings().down_after / PROBES_PER_DOWN_AFTER)
                 && self.catalog.view().head.is_some()
             {
