@@ -29,6 +29,7 @@ pub(super) struct Ownership {
     /// The data of each partition at each position, before and after the installation of an import.
     data: BTreeMap<(GroupId, LogIndex, bool), Pairs>,
     dedup: BTreeMap<(GroupId, LogIndex), DedupTables>,
+    full: BTreeMap<(GroupId, LogIndex), bool>,
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
     /// The partitions in each node's store at the last check.
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
@@ -79,6 +80,7 @@ impl Ownership {
     pub(super) fn forget_data(&mut self) {
         self.data.clear();
         self.dedup.clear();
+        self.full.clear();
     }
 
     /// Checks that every key has an owner, by following the partitions' references to their right neighbours. An owner may be frozen.
@@ -124,6 +126,9 @@ impl Ownership {
         }
         if *self.data.entry((group, index, partition.has_uncommitted_data)).or_insert_with(|| pairs.clone()) != pairs {
             return Err(format!("two replicas of partition {group} have different data at index {index}"));
+        }
+        if *self.full.entry((group, index)).or_insert(partition.is_full) != partition.is_full {
+            return Err(format!("two replicas disagree whether partition {group} is full at index {index}"));
         }
         if self.newest.get(&group).is_none_or(|newest| newest.position.index < index) {
             self.newest.insert(group, partition.clone());
@@ -181,6 +186,7 @@ impl World {
             }
             self.check_merge_was_confirmed(node, partition)?;
             self.check_dedup(partition)?;
+            self.coverage.record_many("partition marked as full", partition.is_full.into());
             self.partitions
                 .ownership
                 .observe(partition, pairs.extract_if(.., |key, _| range.contains(key)).collect())?;

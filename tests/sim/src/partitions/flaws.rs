@@ -11,7 +11,7 @@ use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
     Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, QuarantineReason, RecordChange, Request, Size,
-    StoreErrorKind, WriteBatch,
+    Space, StoreErrorKind, WriteBatch,
 };
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
@@ -228,6 +228,10 @@ impl PartitionStore for FlawedStore {
     fn known_damage(&self, range: &KeyRange) -> Option<io::Error> {
         let key = self.0.with_flaws(|flaws| keys_in(range).find(|key| flaws.cold.contains(key)))?;
         Some(io::Error::other(format!("a compaction cannot read key {key}")))
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        self.0.space()
     }
 
     /// A split must not separate a key from its hidden pair.

@@ -10,6 +10,7 @@ mod corruption;
 mod deletions;
 mod detours;
 mod executor;
+mod filling;
 mod flaws;
 mod history;
 mod lasting;
@@ -153,6 +154,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store stayed hung",
     "store stayed slow",
     "store stayed full",
+    "partition marked as full",
+    "stores filled and relieved",
     "one-way partition lasted",
     "partial partition lasted",
     "link kept dropping large packets",
@@ -284,6 +287,7 @@ impl World {
         self.start_callers();
         self.run(Instant(0).after(delay + STORM))?;
         self.partitions.shared.borrow_mut().is_over = true;
+        self.set_quotas(None);
         self.end_storm()?;
         self.correct_installations();
         self.may_lose_snapshot = false;
@@ -296,6 +300,7 @@ impl World {
         self.report_log(node, &mut prepared)?;
         let store = self.nodes[node].machines.lock().store.clone();
         store.note_started();
+        store.set_quota(self.storm_quota(node));
         self.coverage.record(if store.accepts_concurrent_batches() {
             "concurrent store started"
         } else {

@@ -30,6 +30,9 @@ impl World {
         if self.check_full_volumes(&status)? {
             status = self.check_settles()?;
         }
+        if self.check_filling(&status)? {
+            status = self.check_settles()?;
+        }
         if self.check_rollback(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }

@@ -1,5 +1,6 @@
 //! The store of a simulated node. Its calls take time and can fail or panic, and a power failure loses some or all of its unsynced writes.
 
+use super::filling::Quota;
 use super::flaws::Flaws;
 use super::overlaps::Overlaps;
 use super::parts::{Parts, Unordered};
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch,
+    Direction, KeyRange, PairVisitor, PartitionSink, PartitionStore, RecordChange, Request, Size, Space, WriteBatch,
 };
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::machine::Checksum;
@@ -46,6 +47,7 @@ struct Versions {
     unchecked: Option<Unchecked>,
     upcoming_fault: Option<Fault>,
     defect: Option<Defect>,
+    quota: Option<Quota>,
     flaws: Flaws,
     /// The fault that has happened since the last check.
     unreported_fault: Option<Fault>,
@@ -193,6 +195,10 @@ impl StoreDisk {
 
     pub(super) fn set_defect(&self, defect: Option<Defect>) {
         self.lock().defect = defect;
+    }
+
+    pub(super) fn set_quota(&self, quota: Option<Quota>) {
+        self.lock().quota = quota;
     }
 
     pub(crate) fn cancel_failure(&self) {
@@ -409,6 +415,11 @@ impl PartitionStore for StoreDisk {
         self.fail_if_due(Call::Measure)?;
         self.current().measure(range)
     }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        let Versions { quota, current, writes, .. } = &*self.lock();
+        Ok(quota.map(|quota| quota.space(current, *writes)))
+    }
 }
 
 struct Batch<'a> {
@@ -427,8 +438,7 @@ impl WriteBatch for Batch<'_> {
         if self.write.ranges.last() != Some(command.range) {
             self.write.ranges.push(command.range.clone());
         }
-        self.parts.add_command(command);
-        self.batch.apply(command)
+        self.batch.apply(command).inspect(|_| self.parts.add_command(command))
     }
 
     fn clear(&mut self, range: &KeyRange) -> io::Result<()> {

@@ -6,7 +6,7 @@ use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::{
     Direction, KeyRange, PairVisitor, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size,
-    WriteBatch,
+    Space, WriteBatch,
 };
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
@@ -304,6 +304,10 @@ impl PartitionStore for TimedStore {
 
         work_for(speeds.time(speeds.measure, size.bytes))?;
         Ok(Size { bytes: size.bytes << self.timing.size_shift, ..size })
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        self.store.space()
     }
 
     fn unit_length(&self, key: &[u8]) -> Option<usize> {
