@@ -56,6 +56,9 @@ type Request struct {
 	// Unchecked is set for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
 	// applied that command with that release's rules, so [ErrStoreBadCommand] then stops the replica.
 	Unchecked bool
+	// Full is set while the partition's stores are running out of space. All replicas see the same value for a command,
+	// and it is false for a query. Reject a command that adds data with [ErrStorePartitionFull].
+	Full bool
 }
 
 // A Record is part of Raftyard's description of the partitions. Keep the records apart from your own keys.
@@ -117,7 +120,7 @@ func goRequest(r *C.raftyard_request, buffer *[]byte) Request {
 	partition := Partition{uint64(r.group), uint64(r.generation), goRange(&r._range, &memory)}
 	return Request{
 		Partition: partition, Key: memory.copy(r.key), Data: memory.copy(r.data),
-		Position: goPosition(r.position), Unchecked: !bool(r.is_checked),
+		Position: goPosition(r.position), Unchecked: !bool(r.is_checked), Full: bool(r.is_full),
 	}
 }
 

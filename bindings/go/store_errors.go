@@ -29,6 +29,9 @@ const (
 	ErrStoreBadCommand StoreErrorKind = C.RAFTYARD_STORE_BAD_COMMAND
 	// The application is closing its storage, and has skipped the call. The replica stops, but no error is logged.
 	ErrStoreClosing StoreErrorKind = C.RAFTYARD_STORE_CLOSING
+	// The command would add data although [Request.Full] is set, and [WriteBatch.Apply] has undone its writes. Only
+	// that request fails, with [ErrDiskFull].
+	ErrStorePartitionFull StoreErrorKind = C.RAFTYARD_STORE_PARTITION_FULL
 )
 
 // Error describes the kind.
@@ -44,6 +47,8 @@ func (k StoreErrorKind) Error() string {
 		return "the command is invalid"
 	case ErrStoreClosing:
 		return "the store is closing"
+	case ErrStorePartitionFull:
+		return "the partition is full"
 	}
 	return fmt.Sprintf("store error %d", uint32(k))
 }

@@ -275,6 +275,10 @@
 // the node logs that as information and not as an error.
 #define RAFTYARD_STORE_CLOSING 5
 
+// The command would add data although the request has `is_full`, and the `apply` callback has undone its writes. The
+// batch continues, and only that request fails, with `RAFTYARD_DISK_FULL`.
+#define RAFTYARD_STORE_PARTITION_FULL 6
+
 // A flag of a partition store that has no consistent view for a query: the queries of a partition then wait for its
 // writes.
 #define RAFTYARD_SERIAL_READS 2
@@ -849,6 +853,9 @@ typedef struct raftyard_request {
     // False only for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
     // applied that command with that release's rules, so `RAFTYARD_STORE_BAD_COMMAND` then stops the replica.
     bool is_checked;
+    // Whether the partition's stores are running out of space. All replicas see the same value for a command, and it
+    // is false for a query. Reject a command that adds data with `RAFTYARD_STORE_PARTITION_FULL`.
+    bool is_full;
 } raftyard_request;
 
 // A change to one of the records in which Raftyard describes the partitions. Keep the records apart from your own

@@ -82,6 +82,11 @@ public:
         batch.apply({range.start, "", range, 0, 0, {}, false});
     }
 
+    static void command_when_full(WriteBatch &batch, Range range, std::function<void(rocks::Transaction &)> function) {
+        command_ = std::move(function);
+        batch.apply({range.start, "", range, 0, 0, {}, true, true});
+    }
+
     void query(Range range, std::function<void(const rocks::View &)> function) {
         query_ = std::move(function);
         read({range.start, "", range});

@@ -109,6 +109,26 @@ TEST_F(Ranges, FailedCommandsLeaveTheOtherCommandsOfTheirBatch) {
     }
 }
 
+TEST_F(Ranges, AFullPartitionFailsEachCommandThatPutsAKeyAndAppliesDeletions) {
+    store.put({{"110", "kept"}, {"120", "deleted"}});
+    auto batch = store.begin();
+
+    auto ignore_failed_put = [](rocks::Transaction &transaction) {
+        transaction.erase("110");
+        EXPECT_THROW(transaction.put("130", "new"), StoreError);
+    };
+    try {
+        store.command_when_full(*batch, partition, ignore_failed_put);
+        ADD_FAILURE() << "the command has succeeded";
+    } catch (const StoreError &error) {
+        EXPECT_EQ(error.kind, StoreErrorKind::partition_full);
+    }
+
+    store.command_when_full(*batch, partition, [](auto &transaction) { transaction.erase("120"); });
+    store.commit(*batch);
+    EXPECT_TRUE(store.content() == (Pairs{{"110", "kept"}}));
+}
+
 TEST_F(Ranges, OnlyFailuresOfTheNodeStopABatch) {
     auto throwing = [&](auto exception) { return failure_of(*store.begin(), [&](auto &) { throw exception; }); };
     auto is_bad_command = [&](auto exception) { return contains(throwing(exception), "bad command: "); };

@@ -43,6 +43,7 @@ func (b *batch) Apply(command raftyard.Request) ([]byte, error) {
 	tx.keys = command.Range
 	tx.partition = command.Partition.Group
 	tx.isUnchecked = command.Unchecked
+	tx.isFull = command.Full
 	tx.rejection = nil
 	tx.lastWrite, tx.earlierWrites = hashedWrite{}, tx.earlierWrites[:0]
 
@@ -57,6 +58,9 @@ func (b *batch) Apply(command raftyard.Request) ([]byte, error) {
 	}
 
 	if err := b.rollBack(start); err != nil {
+		return nil, err
+	}
+	if errors.Is(err, raftyard.ErrStorePartitionFull) {
 		return nil, err
 	}
 	return nil, fmt.Errorf("%w: %w", raftyard.ErrStoreBadCommand, err)

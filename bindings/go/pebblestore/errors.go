@@ -26,6 +26,9 @@ var (
 // may have stored it on another replica.
 var errBeyondPartition = fmt.Errorf("%w, or keep related keys in one unit with Options.UnitLength", ErrOutsidePartition)
 
+var errPartitionFull = fmt.Errorf("%w, and accepts only deletions; delete data, enlarge the volumes, or add nodes",
+	raftyard.ErrStorePartitionFull)
+
 // classify adds the kind to an error of Pebble, so that the cluster replaces a corrupt replica at once.
 //
 // Pebble returns a plain io.EOF for a truncated table. That error must never reach the reader of a snapshot, which

@@ -158,6 +158,7 @@ func (v *View) stored(key []byte) []byte {
 type Transaction struct {
 	View
 	partition uint64
+	isFull    bool
 	// The hashes of the latest write are separate, so that a command with a single write allocates nothing.
 	lastWrite     hashedWrite
 	earlierWrites []hashedWrite
@@ -168,13 +169,17 @@ type hashedWrite struct {
 	hash uint64
 }
 
-// Put stores a copy of the pair. It returns [ErrOutsidePartition] or [ErrTooLarge] for an invalid pair.
+// Put stores a copy of the pair. It returns [ErrOutsidePartition] or [ErrTooLarge] for an invalid pair, and
+// [raftyard.ErrStorePartitionFull] while the partition is full.
 func (t *Transaction) Put(key, value []byte) error {
 	if !t.keys.Contains(key) {
 		return t.reject(ErrOutsidePartition)
 	}
 	if len(key)+len(value) > PairBytesMax {
 		return t.reject(ErrTooLarge)
+	}
+	if t.isFull {
+		return t.reject(errPartitionFull)
 	}
 
 	return t.write(key, func() error { return t.batch.changes.Set(t.stored(key), value, nil) })

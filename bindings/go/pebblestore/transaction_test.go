@@ -67,6 +67,23 @@ func TestAFailedCommandLeavesTheOtherCommandsOfItsBatch(t *testing.T) {
 	}
 }
 
+func TestAFullPartitionFailsEachCommandThatPutsAKeyAndAppliesDeletions(t *testing.T) {
+	s := newStore(t, vfs.NewMem())
+	full := raftyard.Request{Full: true}
+
+	write(s, nil, func(b *batch) {
+		check(errors.Join(run(b, raftyard.Request{}, put("a", "1")), run(b, raftyard.Request{}, put("b", "2"))))
+
+		ignoreFailedPut := func(tx *Transaction) error {
+			_ = put("c", "3")(tx)
+			return tx.Delete([]byte("a"))
+		}
+		expectError(t, run(b, full, ignoreFailedPut), raftyard.ErrStorePartitionFull)
+		check(run(b, full, func(tx *Transaction) error { return tx.Delete([]byte("b")) }))
+	})
+	expect(t, contents(s), "a=1")
+}
+
 func TestABadCommandFailsOnlyItsRequest(t *testing.T) {
 	t.Parallel()
 	address := must(loopback.Addresses(1))[0]

@@ -23,6 +23,9 @@ pub const RAFTYARD_STORE_BAD_COMMAND: u32 = 4;
 /// The application is closing its storage, and has skipped the call. The replica stops as after any other failure, but
 /// the node logs that as information and not as an error.
 pub const RAFTYARD_STORE_CLOSING: u32 = 5;
+/// The command would add data although the request has `is_full`, and the `apply` callback has undone its writes. The
+/// batch continues, and only that request fails, with `RAFTYARD_DISK_FULL`.
+pub const RAFTYARD_STORE_PARTITION_FULL: u32 = 6;
 
 /// Receives the results of one callback, and is valid until that callback returns. Its functions copy their arguments.
 /// If one of them fails, the callback fails too, so you need not check their codes. Only one thread at a
@@ -144,6 +147,7 @@ pub extern "C" fn raftyard_output_fail_as(output: Option<&mut Output>, kind: u32
             RAFTYARD_STORE_NO_SPACE => StoreErrorKind::NoSpace,
             RAFTYARD_STORE_BAD_QUERY => StoreErrorKind::BadQuery,
             RAFTYARD_STORE_BAD_COMMAND => StoreErrorKind::BadCommand,
+            RAFTYARD_STORE_PARTITION_FULL => StoreErrorKind::PartitionFull,
             _ => return Err(Error::argument(format!("{message} (its kind {kind} is not a RAFTYARD_STORE_ constant)"))),
         };
 
@@ -269,6 +273,7 @@ mod tests {
         assert_eq!(fail_as(RAFTYARD_STORE_NO_SPACE), Some(StoreErrorKind::NoSpace));
         assert_eq!(fail_as(RAFTYARD_STORE_BAD_QUERY), Some(StoreErrorKind::BadQuery));
         assert_eq!(fail_as(RAFTYARD_STORE_BAD_COMMAND), Some(StoreErrorKind::BadCommand));
+        assert_eq!(fail_as(RAFTYARD_STORE_PARTITION_FULL), Some(StoreErrorKind::PartitionFull));
         assert_eq!(fail_as(0), None);
     }
 

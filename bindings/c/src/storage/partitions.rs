@@ -56,6 +56,9 @@ pub struct Request {
     /// False only for a command that was proposed while a node may have run release 0.1.5. Other replicas may have
     /// applied that command with that release's rules, so `RAFTYARD_STORE_BAD_COMMAND` then stops the replica.
     is_checked: bool,
+    /// Whether the partition's stores are running out of space. All replicas see the same value for a command, and it
+    /// is false for a query. Reject a command that adds data with `RAFTYARD_STORE_PARTITION_FULL`.
+    is_full: bool,
 }
 
 /// A change to one of the records in which Raftyard describes the partitions. Keep the records apart from your own
@@ -340,6 +343,7 @@ impl Request {
             generation: request.generation,
             position: request.position.into(),
             is_checked: request.is_checked,
+            is_full: request.is_full,
         }
     }
 }

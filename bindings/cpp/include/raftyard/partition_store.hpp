@@ -18,10 +18,12 @@ struct Request {
     uint64_t generation = 0;
     Position position{};
     bool is_checked = true;
+    bool is_full = false;
 };
 
 inline Request view(const raftyard_request &raw) {
-    return {view(raw.key), view(raw.data), view(raw.range), raw.group, raw.generation, raw.position, raw.is_checked};
+    return {view(raw.key),  view(raw.data), view(raw.range), raw.group,
+            raw.generation, raw.position,   raw.is_checked,  raw.is_full};
 }
 
 struct Size {

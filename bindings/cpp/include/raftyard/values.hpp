@@ -46,6 +46,7 @@ enum class StoreErrorKind : uint32_t {
     bad_query = RAFTYARD_STORE_BAD_QUERY,
     bad_command = RAFTYARD_STORE_BAD_COMMAND,
     closing = RAFTYARD_STORE_CLOSING,
+    partition_full = RAFTYARD_STORE_PARTITION_FULL,
 };
 
 // Throw this from any method of a store, a batch, a source or a sink, to report what went wrong. Every other exception

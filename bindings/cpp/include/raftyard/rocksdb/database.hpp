@@ -40,6 +40,22 @@ inline void make_private(const std::filesystem::path &directory) {
                  directory.c_str(), error.message().c_str());
 }
 
+// A flush and a compaction write their output before they free anything. On a small disk, they must be small enough for
+// the space that a cluster keeps free.
+inline void limit_to_disk(rocksdb::Options &options, const std::filesystem::path &directory) {
+    constexpr uint64_t TABLES_PER_DISK = 128;
+    constexpr uint64_t TABLE_BYTES_MIN = 4 << 20;
+
+    std::error_code error;
+    uint64_t capacity = std::filesystem::space(directory, error).capacity;
+    if (error || capacity == 0) return;
+
+    uint64_t table_bytes = std::max(capacity / TABLES_PER_DISK, TABLE_BYTES_MIN);
+    options.write_buffer_size = std::min<uint64_t>(options.write_buffer_size, table_bytes);
+    options.target_file_size_base = std::min(options.target_file_size_base, table_bytes);
+    options.max_bytes_for_level_base = std::min(options.max_bytes_for_level_base, 4 * table_bytes);
+}
+
 // If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the
 // database never opens again. This class leaves those tables to RocksDB's periodic search for obsolete files.
 class KeepIngestedTables : public rocksdb::FileSystemWrapper {
@@ -98,6 +114,7 @@ public:
         options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
         compact_tables_with_deletions(options);
+        limit_to_disk(options, directory);
         // Writing back in small steps keeps each fsync short, including those of a Raft log on the same disk.
         if (options.bytes_per_sync == 0) options.bytes_per_sync = 1 << 20;
         if (options.wal_bytes_per_sync == 0) options.wal_bytes_per_sync = 1 << 20;

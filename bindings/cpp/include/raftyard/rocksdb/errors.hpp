@@ -58,7 +58,8 @@ inline bool is_local_failure() noexcept {
     } catch (const std::bad_alloc &) {
         return true;
     } catch (const StoreError &error) {
-        return error.kind != StoreErrorKind::bad_query && error.kind != StoreErrorKind::bad_command;
+        return error.kind != StoreErrorKind::bad_query && error.kind != StoreErrorKind::bad_command &&
+               error.kind != StoreErrorKind::partition_full;
     } catch (const std::filesystem::filesystem_error &) {
         return true;
     } catch (const std::system_error &error) {

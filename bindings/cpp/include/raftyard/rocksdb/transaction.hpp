@@ -16,6 +16,12 @@ struct OutsidePartition : std::out_of_range {
         : out_of_range("the request reaches beyond its partition; keep keys that belong together in one unit with the "
                        "store's function for units, or stay within the request's range") {}
 };
+
+struct PartitionFull : StoreError {
+    PartitionFull()
+        : StoreError(StoreErrorKind::partition_full, "the partition is full, and accepts only deletions; delete data, "
+                                                     "enlarge the volumes, or add nodes") {}
+};
 } // namespace detail
 
 // A consistent view of one partition, which is valid until your function returns. Any access beyond the request's range
@@ -146,13 +152,20 @@ private:
 // The atomic writes of a command. Its reads see those writes, and the writes of all earlier commands.
 class Transaction : public View {
 public:
-    Transaction(const detail::Database &database, Range range, detail::Changes &changes, bool is_checked = true)
-        : View(database, range, nullptr, is_checked) {
+    Transaction(const detail::Database &database, Range range, detail::Changes &changes, bool is_checked = true,
+                bool is_full = false)
+        : View(database, range, nullptr, is_checked), is_full_(is_full) {
         changes_ = &changes;
     }
 
+    // Throws a `StoreError` if the partition is full. The command then fails even if that exception is caught.
     void put(std::string_view key, std::string_view value) {
         hash_.add(detail::WritesHash::PUT, checked_key(key), value);
+        if (is_full_) {
+            needs_space_ = true;
+            throw detail::PartitionFull();
+        }
+
         access([&] { changes_->put(key, value); });
     }
 
@@ -174,6 +187,8 @@ private:
     friend class detail::Batch;
 
     detail::WritesHash hash_;
+    const bool is_full_;
+    bool needs_space_ = false;
 };
 
 // Applies a command deterministically, and returns its response. An exception undoes the command, and fails only its
@@ -191,17 +206,20 @@ public:
     Batch(const Database &database, const Apply &function) : database_(database), apply_(function) {}
 
     std::string apply(const Request &command) override {
-        Transaction transaction(database_, command.range, changes_, command.is_checked);
+        Transaction transaction(database_, command.range, changes_, command.is_checked, command.is_full);
         changes_.set_savepoint();
 
         try {
             std::string response = transaction.run([&] { return apply_(command, transaction); });
+            if (transaction.needs_space_) throw PartitionFull();
+
             writes_hash_ = transaction.hash_.value();
             return response;
         } catch (...) {
             if (!command.is_checked || transaction.failure_ || is_local_failure()) throw;
 
             changes_.roll_back();
+            if (transaction.needs_space_) throw PartitionFull();
             throw StoreError(StoreErrorKind::bad_command, raftyard::detail::current_message());
         }
     }
