@@ -11,7 +11,7 @@ use crate::keys::Span;
 use crate::merge::Merge;
 use crate::run::{Piece, Run, Runs};
 use crate::tree::Tree;
-use crate::writer::{SMALL_TABLE_BYTES, TABLE_BYTES, TableWriter};
+use crate::writer::{SMALL_TABLE_BYTES, TableWriter};
 use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::cmp::Reverse;
@@ -28,6 +28,10 @@ const RUNS_MAX: usize = 10;
 const JOB_TREES_MAX: usize = 1024;
 /// Unless a compaction is urgent, it rests after each mebibyte for as long as that has taken, up to this limit.
 const REST_MAX: Duration = Duration::from_millis(20);
+/// A compaction leaves this share of the disk to the commits and the flushes, within the following limits.
+const SPARED_PER_DISK: u64 = 32;
+const SPARED_BYTES_MIN: u64 = 4 << 20;
+const SPARED_BYTES_MAX: u64 = 64 << 20;
 
 /// A merge of adjacent runs in a span. The result replaces the oldest of those runs.
 #[derive(Clone)]
@@ -146,7 +150,7 @@ pub(crate) fn choose(engine: &Engine, failure: &mut Option<io::Error>) -> Vec<Ta
     let mut tasks = Vec::new();
     let mut bytes = 0;
     for (_, tree) in waiting {
-        if bytes >= TABLE_BYTES || tasks.len() >= JOB_TREES_MAX {
+        if bytes >= engine.folder.table_bytes || tasks.len() >= JOB_TREES_MAX {
             break;
         }
         let Some((runs, progress)) = tree.begin_compaction() else { continue };
@@ -258,7 +262,7 @@ fn end_of_step(run: &Run, span: &Span) -> io::Result<Slice> {
 
     for piece in run.overlapping(span) {
         bytes += piece.bytes()?;
-        if bytes >= TABLE_BYTES {
+        if bytes >= piece.table.folder.table_bytes {
             return Ok(Ord::min(&piece.span.end, &span.end).clone());
         }
     }
@@ -279,6 +283,8 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
 
             // A deletion must stay as long as an older run may have its key.
             if (value.is_some() || !is_oldest) && writer.add(key, value)? {
+                check_space(engine)?;
+
                 let is_urgent = engine.budget.is_compaction_urgent();
                 engine.pause(if is_urgent { Duration::ZERO } else { started.elapsed().min(REST_MAX) })?;
                 started = Instant::now();
@@ -286,4 +292,13 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
         }
     }
     writer.finish()
+}
+
+/// A compaction that took the last free bytes would make commits fail, including the deletions that free space.
+fn check_space(engine: &Engine) -> io::Result<()> {
+    let space = engine.directory.space()?;
+    if space.free >= (space.capacity / SPARED_PER_DISK).clamp(SPARED_BYTES_MIN, SPARED_BYTES_MAX) {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little space for a compaction"))
 }

@@ -15,6 +15,7 @@ use crate::lock;
 use crate::migrate::{self, OldJournal};
 use crate::reserve::Reserve;
 use crate::table::{Folder, Table};
+use crate::writer::table_bytes_on;
 use crossbeam_queue::ArrayQueue;
 use std::collections::HashSet;
 use std::io;
@@ -55,7 +56,8 @@ impl Engine {
     pub(crate) fn open(path: &Path, config: &LsmConfig) -> io::Result<Engine> {
         let directory = Directory::acquire(path)?;
         let format = directory.prepare()?;
-        let folder = Folder::open(directory.tables(), config.cache_bytes, config.open_files_max)?;
+        let table_bytes = table_bytes_on(directory.space()?);
+        let folder = Folder::open(directory.tables(), table_bytes, config.cache_bytes, config.open_files_max)?;
 
         let (journal, trees) = match format {
             None => {

@@ -240,7 +240,7 @@ impl Batch<'_> {
         self.log.start(&self.changes);
 
         let view = View::new(moment, &mut self.changes, command.range, rules);
-        let mut transaction = Transaction { view, log: &mut self.log };
+        let mut transaction = Transaction { view, log: &mut self.log, is_full: command.is_full };
 
         let result =
             catch_unwind(AssertUnwindSafe(|| (self.store.apply)(command, &mut transaction))).unwrap_or_else(|panic| {
@@ -268,7 +268,9 @@ impl WriteBatch for Batch<'_> {
             Err(error) if is_local(&error) => Err(error),
             Err(error) => {
                 self.log.undo(&mut self.changes);
-                Err(StoreErrorKind::BadCommand.error(error))
+
+                let is_full = StoreErrorKind::of(&error) == Some(StoreErrorKind::PartitionFull);
+                Err(if is_full { error } else { StoreErrorKind::BadCommand.error(error) })
             }
         }
     }

@@ -29,6 +29,8 @@ pub(crate) struct Sample {
 /// The directory of the tables, and the caches that they share.
 pub(crate) struct Folder {
     path: PathBuf,
+    /// The size at which a table ends.
+    pub(crate) table_bytes: u64,
     blocks: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
     next_id: AtomicU64,
@@ -41,9 +43,15 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    pub(crate) fn open(path: PathBuf, cache_bytes: u64, open_files_max: usize) -> io::Result<Arc<Folder>> {
+    pub(crate) fn open(
+        path: PathBuf,
+        table_bytes: u64,
+        cache_bytes: u64,
+        open_files_max: usize,
+    ) -> io::Result<Arc<Folder>> {
         let folder = Folder {
             path,
+            table_bytes,
             blocks: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
             descriptors: Arc::new(DescriptorTable::new(open_files_max)),
             next_id: AtomicU64::new(0),
@@ -103,7 +111,7 @@ pub(crate) struct Table {
     pub(crate) id: TableId,
     /// The total length of the keys and the values.
     pub(crate) bytes: u64,
-    folder: Arc<Folder>,
+    pub(crate) folder: Arc<Folder>,
     opened: OnceLock<lsm_tree::Table>,
     /// Whether the entries that are still in use should move to other tables.
     is_retiring: AtomicBool,

@@ -20,6 +20,8 @@ pub const VALUE_BYTES_MAX: usize = 256 << 20;
 const SMALL_RANGE_BYTES: u64 = 32 << 10;
 const BEYOND_PARTITION: &str = "the request reaches beyond its partition; keep keys that belong together in one unit \
     with with_unit_length, or stay within the request's range";
+const PARTITION_FULL: &str = "the partition is full, and accepts only deletions; delete data, enlarge the volumes, or \
+    add nodes";
 
 /// A consistent view of one partition.
 ///
@@ -167,6 +169,7 @@ impl fmt::Debug for View<'_> {
 pub struct Transaction<'a> {
     pub(crate) view: View<'a>,
     pub(crate) log: &'a mut CommandLog,
+    pub(crate) is_full: bool,
 }
 
 impl Transaction<'_> {
@@ -174,13 +177,20 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// Fails if the key is outside the request's range, or if a length exceeds [`KEY_BYTES_MAX`] or
-    /// [`VALUE_BYTES_MAX`].
+    /// [`VALUE_BYTES_MAX`]. Also fails if the partition [is full](raftyard_cluster::Request::is_full).
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> io::Result<()> {
         let key = key.as_ref();
         let value = value.as_ref();
         if key.len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
             let message = format!("a key can have at most {KEY_BYTES_MAX} bytes, and a value {VALUE_BYTES_MAX} bytes");
             return Err(self.view.reject(&message));
+        }
+
+        if self.is_full {
+            self.view.checked_key(key)?;
+            return Err(duplicate(
+                self.view.mistake.get_or_init(|| StoreErrorKind::PartitionFull.error(PARTITION_FULL)),
+            ));
         }
 
         self.write(key, Some(value))

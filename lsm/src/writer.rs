@@ -10,6 +10,7 @@ use crate::run::Piece;
 use crate::table::{Folder, Table, samples_key};
 use lsm_tree::table::Writer;
 use lsm_tree::{CompressionType, InternalValue, Slice, ValueType};
+use raftyard_cluster::Space;
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -29,6 +30,12 @@ const BLOCK_BYTES: usize = 4 << 10;
 const SHORT_KEY_BYTES: usize = 128;
 /// A table goes to the disk in steps of this size. A larger burst would delay the fsyncs of a Raft log.
 const STEP_BYTES: u64 = 1 << 20;
+const TABLES_PER_DISK_MIN: u64 = 128;
+
+/// A step of a compaction writes a few tables before it frees any, so a small disk needs small tables.
+pub(crate) fn table_bytes_on(disk: Space) -> u64 {
+    (disk.capacity / TABLES_PER_DISK_MIN).clamp(SMALL_TABLE_BYTES, TABLE_BYTES)
+}
 
 /// Writes the entries of several *parts*, each of which becomes a list of pieces. All keys must be ascending.
 pub(crate) struct TableWriter {
@@ -96,7 +103,7 @@ impl TableWriter {
         };
 
         self.unsynced_bytes += draft.add(self.parts.len() - 1, key, value)?;
-        if draft.table.bytes >= TABLE_BYTES {
+        if draft.table.bytes >= self.folder.table_bytes {
             self.finish_table()?;
         } else if self.unsynced_bytes >= STEP_BYTES {
             draft.file.sync_data()?;

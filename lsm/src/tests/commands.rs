@@ -52,6 +52,33 @@ fn change_much(transaction: &mut Transaction<'_>) -> io::Result<()> {
 }
 
 #[test]
+fn a_full_partition_fails_each_command_that_puts_a_key_and_applies_deletions() {
+    let directory = tempfile::tempdir().unwrap();
+    let apply = |command: Request<'_>, transaction: &mut Transaction<'_>| {
+        transaction.delete(command.key)?;
+        if !command.data.is_empty() {
+            drop(transaction.put(key(9), command.data));
+        }
+        Ok(Bytes::new())
+    };
+    let store = LsmStore::open(directory.path(), apply, get).unwrap();
+    put(&store, 0..2);
+
+    let mut batch = store.begin().unwrap();
+    let everything = KeyRange::default();
+    let mut apply_to_full = |key: &Bytes, data: &Bytes| {
+        let mut request = Request::new(key, data, &everything);
+        request.is_full = true;
+        batch.apply(request).map_err(|error| StoreErrorKind::of(&error))
+    };
+
+    assert_eq!(apply_to_full(&key(0), &value(0)), Err(Some(StoreErrorKind::PartitionFull)));
+    assert_eq!(apply_to_full(&key(1), &Bytes::new()), Ok(Bytes::new()));
+    batch.commit(&[]).unwrap();
+    assert!(contents(&store).unwrap() == numbered(0..1));
+}
+
+#[test]
 fn an_error_or_a_panic_undoes_only_its_own_command() {
     let commands: [Command; 4] = [
         |transaction| transaction.delete(key(1)).and(transaction.put(key(100), value(100))),

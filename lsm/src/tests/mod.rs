@@ -74,7 +74,7 @@ fn run(store: &LsmStore, range: &KeyRange, command: impl FnOnce(&mut Transaction
 
     let moment = engine.forest.partition(&data_span(range));
     let view = View::new(&moment, &mut changes, range, Rules::Command);
-    command(&mut Transaction { view, log: &mut CommandLog::default() });
+    command(&mut Transaction { view, log: &mut CommandLog::default(), is_full: false });
     drop(moment);
     engine.commit(changes).unwrap();
 }
