@@ -13,6 +13,9 @@ tests:
       - { series: 'raftyard_partition_node_maintenance{job="db",node="1"}', values: 0x5 1x30 0x324 }
       - { series: 'raftyard_partition_node_problem{job="db",node="2"}', values: 0x60 1x300 }
       - { series: 'raftyard_partition_node_fill_percent{job="db",node="2"}', values: 50x60 90x300 }
+      - { series: 'raftyard_partition_node_fill_percent{job="db",node="3"}', values: 50x60 70x300 }
+      - { series: 'raftyard_partition_node_low_space{job="db",node="3"}', values: 0x60 1x300 }
+      - { series: 'raftyard_partition_status_problems{job="db",kind="full"}', values: 0x60 2x300 }
       - { series: 'raftyard_partition_balancing_paused{job="db"}', values: 0x60 1x300 }
       - { series: 'raftyard_partition_status_problems{job="db",kind="requests_fail"}', values: 0x10 4 0x48 9x300 }
       - { series: 'raftyard_partition_status_problems{job="db",kind="restoring"}', values: 0x60 1x300 }
@@ -28,7 +31,8 @@ tests:
           - { labels: '{alertname="RaftyardRepairStuck"}', value: 1 }
           - { labels: '{alertname="RaftyardReplicasDiffer"}', value: 1 }
           - { labels: '{alertname="RaftyardClusterNodeUnhealthy"}', value: 1 }
-          - { labels: '{alertname="RaftyardStoreFilling"}', value: 1 }
+          - { labels: '{alertname="RaftyardStoreFilling"}', value: 2 }
+          - { labels: '{alertname="RaftyardPartitionsFull"}', value: 1 }
           - { labels: '{alertname="RaftyardMaintenanceForgotten"}', value: 1 }
           - { labels: '{alertname="RaftyardRequestsFail"}', value: 1 }
           - { labels: '{alertname="RaftyardRestoreUnfinished"}', value: 1 }

@@ -41,6 +41,14 @@ groups:
           summary: "Requests to {{ $labels.job }} keep failing."
           description: "Follow the section Requests fail in docs/runbooks/partitions.md."
 
+      - alert: RaftyardPartitionsFull
+        expr: max by (job) (raftyard_partition_status_problems{kind="full"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} are full, and serve only reads and deletions."
+          description: "Follow the section The stores fill up in docs/runbooks/partitions.md."
+
       - alert: RaftyardRestoreUnfinished
         expr: max by (job) (raftyard_partition_status_problems{kind="restoring"}) > 0
         for: 1h
@@ -77,12 +85,14 @@ groups:
           description: "Run raftyard partitions ADMIN status for the cause. See docs/runbooks/partitions.md."
 
       - alert: RaftyardStoreFilling
-        expr: max by (job, node) (raftyard_partition_node_fill_percent) >= 80
-        for: 10m
+        expr: |
+          max by (job, node) (raftyard_partition_node_fill_percent) >= 80
+          or max by (job, node) (raftyard_partition_node_fill_percent and raftyard_partition_node_low_space == 1)
+        for: 2m
         labels: { severity: warning }
         annotations:
           summary: "The store of node {{ $labels.node }} of {{ $labels.job }} is {{ $value }}% full."
-          description: "Add nodes before the others have no space left to replace a failed node."
+          description: "Follow the section The stores fill up in docs/runbooks/partitions.md."
 
       - alert: RaftyardMaintenanceForgotten
         expr: max by (job) (raftyard_partition_node_maintenance or raftyard_partition_balancing_paused) == 1

@@ -187,7 +187,7 @@ impl Transaction<'_> {
         }
 
         if self.is_full {
-            self.view.checked_key(key)?;
+            self.view.check_key(key)?;
             return Err(duplicate(
                 self.view.mistake.get_or_init(|| StoreErrorKind::PartitionFull.error(PARTITION_FULL)),
             ));

@@ -5,8 +5,8 @@ use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, join_config, spec};
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, PartitionConfig, PartitionStore, PartitionedNode, ProblemKind,
-    RequestError, Space,
+    Cluster, ClusterConfig, KeyRange, PartitionConfig, PartitionStore, PartitionedNode, ProblemKind, RequestError,
+    Space,
 };
 use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
