@@ -13,12 +13,12 @@ use crate::wal::config::WalConfig;
 const SHARE_DIVISOR: u64 = 4;
 /// While space is scarce, a log uses this fraction of its share.
 const SCARCE_SHARE_DIVISOR: u64 = 4;
-/// Space becomes scarce when less than this fraction of the volume is free.
-const SCARCE_DIVISOR: u64 = 5;
-/// Space stays scarce until this fraction is free. The space that the logs release must not end the scarcity.
-const AMPLE_DIVISOR: u64 = 3;
-/// Space is critical when less than this fraction is free, which is shortly before a store counts as full.
-const CRITICAL_DIVISOR: u64 = 8;
+/// Space stays scarce until this further fraction of the volume is free, so that the logs do not take back the space
+/// that they have just released.
+const HYSTERESIS_DIVISOR: u64 = 8;
+/// The bounds of [`store_reserve_bytes`] on volumes of a medium size.
+const STORE_RESERVE_BYTES_MIN: u64 = 64 << 20;
+const STORE_RESERVE_BYTES_AMPLE: u64 = 4 << 30;
 /// The number of segments that a log with the default settings needs at most.
 const SEGMENTS_PER_SHARE: u64 = 24;
 /// This many of those segments are needed for other things than [`WalConfig::spare_segments`].
@@ -72,10 +72,11 @@ impl VolumeLimits {
 
     /// Returns the limits after a new measurement.
     pub(super) fn after(self, volume: Volume, config: &WalConfig) -> VolumeLimits {
-        let scarce_divisor = if self.free_space == FreeSpace::Ample { SCARCE_DIVISOR } else { AMPLE_DIVISOR };
+        let store_reserve = store_reserve_bytes(volume);
+        let hysteresis = if self.free_space == FreeSpace::Ample { 0 } else { volume.bytes / HYSTERESIS_DIVISOR };
         let free_space = match volume.free_bytes {
-            free if free < volume.bytes / CRITICAL_DIVISOR => FreeSpace::Critical,
-            free if free < volume.bytes / scarce_divisor => FreeSpace::Scarce,
+            free if free < store_reserve => FreeSpace::Critical,
+            free if free < 2 * store_reserve + hysteresis => FreeSpace::Scarce,
             _ => FreeSpace::Ample,
         };
 
@@ -121,6 +122,13 @@ pub fn fit_to_volume(config: WalConfig, volume: Volume, segment_bytes_min: u64) 
     WalConfig { reserve_segments, ..config.with_segment_bytes(segment_bytes) }
 }
 
+/// Returns the free space that a cluster keeps for a store on this volume. It must equal `Space::reserve` there,
+/// so that the logs shrink before a store counts as full, and not while the store has plenty of space.
+fn store_reserve_bytes(volume: Volume) -> u64 {
+    let bytes_max = STORE_RESERVE_BYTES_AMPLE.max(volume.bytes / 50);
+    (volume.bytes / 10).clamp(STORE_RESERVE_BYTES_MIN, bytes_max).min(volume.bytes / 4)
+}
+
 fn share_bytes(volume: Volume) -> u64 {
     volume.bytes / SHARE_DIVISOR / u64::from(volume.logs.max(1))
 }
@@ -159,10 +167,21 @@ mod tests {
     }
 
     #[test]
+    fn space_is_scarce_only_if_a_store_would_soon_be_full() {
+        let free_space = |bytes, free_percent| {
+            VolumeLimits::NONE.after(volume(bytes, 16, free_percent), &WalConfig::new(WalId(0))).free_space()
+        };
+
+        assert_eq!([51, 30, 24].map(|percent| free_space(256 << 20, percent)), [Ample, Scarce, Critical]);
+        assert_eq!([9, 7, 3].map(|percent| free_space(100 << 30, percent)), [Ample, Scarce, Critical]);
+        assert_eq!([5, 3, 1].map(|percent| free_space(4 << 40, percent)), [Ample, Scarce, Critical]);
+    }
+
+    #[test]
     fn scarcity_outlasts_the_release_of_the_logs_own_space() {
         let mut limits = VolumeLimits::NONE;
-        let states = [21, 19, 12, 30, 34, 21].map(|free_percent| {
-            limits = limits.after(volume(400_000_000, 2, free_percent), &WalConfig::new(WalId(0)));
+        let states = [21, 19, 9, 30, 34, 21].map(|free_percent| {
+            limits = limits.after(volume(4 << 30, 2, free_percent), &WalConfig::new(WalId(0)));
             limits.free_space()
         });
 

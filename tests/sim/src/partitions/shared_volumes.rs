@@ -23,7 +23,7 @@ const SHARED_PERCENT: u64 = 20;
 const VOLUME_BYTES: u64 = 128 << 20;
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The sizes of a store at which the free space is ample, scarce and critical.
-const STORE_PERCENTS: [u64; 3] = [40, 82, 90];
+const STORE_PERCENTS: [u64; 3] = [20, 60, 90];
 /// A store of this size takes every byte that the logs release, and its writes fail.
 const FULL_PERCENT: u64 = 100;
 
