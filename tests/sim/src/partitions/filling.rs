@@ -36,6 +36,8 @@ pub(super) enum Quota {
     Crowded { period: u64 },
     /// Only the value of the [`BALLAST_KEY`] takes space.
     Ballast,
+    /// The store's view of a [shared volume](super::shared_volumes).
+    Shared { capacity: u64, free: u64 },
 }
 
 impl Quota {
@@ -43,6 +45,7 @@ impl Quota {
         match self {
             Quota::Crowded { period } if writes % period >= period / 2 => Space::new(CROWDED_CAPACITY, 0),
             Quota::Crowded { .. } => Space::new(CROWDED_CAPACITY, CROWDED_CAPACITY),
+            Quota::Shared { capacity, free } => Space::new(capacity, free),
             Quota::Ballast => {
                 let used = contents.pairs().get(BALLAST_KEY).map_or(0, |value| value.len());
                 Space::new(BALLAST_CAPACITY as u64, BALLAST_CAPACITY.saturating_sub(used) as u64)

@@ -1,10 +1,11 @@
 //! Gives each node one volume for its logs and its store.
 //!
 //! The store's real data is tiny, so its size on the volume is invented. During the storm, the store grows and shrinks,
-//! and the logs must follow without losing anything. After the storm, stores take all free space. When they release it,
-//! the cluster must recover without a restart.
+//! and the logs must follow without losing anything. After the storm, stores take all free space, and report it, so
+//! their partitions are marked as full. When they release the space, the cluster must recover without a restart.
 
 use super::KEYS;
+use super::filling::Quota;
 use super::settling::SETTLE_TIMEOUT;
 use super::store::Defect;
 use super::workload::Task;
@@ -95,13 +96,16 @@ impl World {
         let incarnations = |world: &World| members.iter().map(|node| world.nodes[*node].incarnation).collect();
         let before: Vec<u64> = incarnations(self);
 
-        self.resize_stores(&full, STORE_PERCENTS[1]);
-        self.write_for(&members, Duration::from_millis(500))?;
+        for percent in [STORE_PERCENTS[1], STORE_PERCENTS[2]] {
+            self.resize_stores(&full, percent);
+            self.write_for(&members, Duration::from_millis(300))?;
+        }
         self.resize_stores(&full, FULL_PERCENT);
         self.write_for(&members, duration)?;
         self.resize_stores(&full, STORE_PERCENTS[0]);
 
         self.check_writes_resume(&members)?;
+        self.set_quotas(None);
         if incarnations(self) != before {
             return Err("a node has restarted to recover from a full volume".to_owned());
         }
@@ -117,7 +121,11 @@ impl World {
 
             let is_full = percent == FULL_PERCENT;
             self.nodes[node].limit_free_space(is_full.then_some(0));
-            self.nodes[node].machines.lock().store.set_defect(is_full.then_some(Defect::RejectsWrites));
+
+            let store = self.nodes[node].machines.lock().store.clone();
+            let free = VOLUME_BYTES / 100 * (FULL_PERCENT - percent);
+            store.set_quota(Some(Quota::Shared { capacity: VOLUME_BYTES, free }));
+            store.set_defect(is_full.then_some(Defect::RejectsWrites));
         }
     }
 
