@@ -15,6 +15,7 @@ mod takeover;
 mod throttling;
 
 use crate::apply::ApplyState;
+use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::lagging::LaggingFollowers;
@@ -34,6 +35,9 @@ use throttling::Throttling;
 
 /// Maximum number of replicas that are sampled with one heartbeat. The others follow with the next heartbeats.
 const SAMPLED_MAX: usize = 8192;
+/// The backlogs may be this many times as large as the entries that the log's volume lets a core retain. That is a
+/// third of the log's share, and the garbage may take as much again.
+const VOLUME_BUDGETS_PER_BACKLOG: u64 = 2;
 
 /// The apply progress of a core's replicas.
 #[derive(Default)]
@@ -111,7 +115,8 @@ impl ApplyTracker {
     }
 
     /// Samples the watched replicas. Returns the groups for which a leadership transfer was started.
-    pub(super) fn sample_replicas(&mut self, view: &mut ApplyView<'_>) -> Vec<GroupId> {
+    /// `volume_budget_bytes` is the size of the entries that the log's volume lets the core retain.
+    pub(super) fn sample_replicas(&mut self, view: &mut ApplyView<'_>, volume_budget_bytes: u64) -> Vec<GroupId> {
         let (now, mut handed_over) = (view.cx.now, Vec::new());
         self.takeovers.retain(|_, takeover| !takeover.has_expired(now));
         if !self.list.is_empty() {
@@ -128,16 +133,15 @@ impl ApplyTracker {
             }
         }
         self.flush_reports(&mut view.links);
-        view.replicas.lagging.backlog_bytes_max = self.backlog_bytes_max(view.cx, view.replicas);
+        view.replicas.lagging.backlog_bytes_max = self.backlog_bytes_max(view.cx, view.replicas, volume_budget_bytes);
         handed_over
     }
 
     /// No writer waits for a slow store in a minority, so its backlog would fill the memory and the log. The lagging
-    /// followers of a core therefore share half of its budget for retained entries. The leaders keep the further
-    /// entries, or send a snapshot.
-    fn backlog_bytes_max(&self, cx: &Context, replicas: &ReplicaTable) -> Option<u64> {
+    /// followers of a core therefore share a budget. The leaders keep the further entries, or send a snapshot.
+    fn backlog_bytes_max(&self, cx: &Context, replicas: &ReplicaTable, volume_budget_bytes: u64) -> Option<u64> {
         cx.jobs.gauge()?;
-        let budget = cx.config.retain_bytes_per_core.unwrap_or(u64::MAX).min(cx.config.log_bytes_max as u64) / 2;
+        let budget = backlog_budget_bytes(&cx.config, volume_budget_bytes);
 
         // The replicas that have just been sampled stand for the whole list.
         let sampled = self.list.iter().rev().take(SAMPLED_MAX);
@@ -182,5 +186,31 @@ impl ApplyTracker {
     fn watched(&mut self, replicas: &mut ReplicaTable, row: Row) -> &mut WatchedReplica {
         self.watch_replica(replicas, row);
         self.entries.entry(row).or_default()
+    }
+}
+
+/// Maximum size of the backlogs of a core's lagging followers together.
+fn backlog_budget_bytes(config: &CoreConfig, volume_budget_bytes: u64) -> u64 {
+    let configured = config.retain_bytes_per_core.unwrap_or(u64::MAX).min(config.log_bytes_max as u64) / 2;
+
+    if config.retention_follows_volume {
+        configured.min(volume_budget_bytes.saturating_mul(VOLUME_BUDGETS_PER_BACKLOG))
+    } else {
+        configured
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_small_volume_limits_the_backlogs_unless_the_program_has_chosen_its_retention() {
+        let default = CoreConfig { retain_bytes_per_core: Some(256 << 20), ..CoreConfig::default() };
+        assert_eq!(backlog_budget_bytes(&default, u64::MAX), 128 << 20);
+        assert_eq!(backlog_budget_bytes(&default, 8 << 20), 16 << 20);
+
+        let chosen = CoreConfig { retention_follows_volume: false, ..default };
+        assert_eq!(backlog_budget_bytes(&chosen, 8 << 20), 128 << 20);
     }
 }

@@ -39,8 +39,9 @@ impl Core {
         self.host.links.drop_unneeded(&self.host.replicas, &mut self.host.cx.outputs);
         self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
         if heartbeat {
+            let volume_budget_bytes = self.host.log.wal.volume_limits().entry_bytes_max();
             let (watch, mut view) = self.host.watch_and_view();
-            let handed_over = watch.sample_replicas(&mut view);
+            let handed_over = watch.sample_replicas(&mut view, volume_budget_bytes);
             self.hold_proposals(now, handed_over);
             self.durability.handle_heartbeat(
                 &mut self.host.cx,
