@@ -115,7 +115,10 @@ impl<'a> Check<'a> {
         let mut unasked: VecDeque<Member> = capture.record.members.configuration.voters().collect();
         unasked.make_contiguous().order_by_key(|voter| {
             let failures = tried.iter().filter(|node| **node == voter.node).count();
-            (failures, Some(voter.node) != leader, cluster.catalog.view().is_troubled(voter.node))
+
+            // A slow node may be far behind the capture, and each partition would wait for it in vain.
+            let view = cluster.catalog.view();
+            (failures, Some(voter.node) != leader, view.is_troubled(voter.node), view.is_slow(voter.node))
         });
 
         let (source, mark) = loop {

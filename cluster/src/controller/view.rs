@@ -93,6 +93,10 @@ impl View {
         self.troubled_for(node).is_some()
     }
 
+    pub(crate) fn is_slow(&self, node: NodeId) -> bool {
+        self.verdicts.slow.contains(&node)
+    }
+
     pub(crate) fn troubled_for(&self, node: NodeId) -> Option<Duration> {
         self.verdicts.memory.troubled.iter().find(|(troubled, _)| *troubled == node).map(|(_, time)| *time)
     }
@@ -106,7 +110,7 @@ impl View {
     /// Whether the catalog or its leader wants a node to hand over its leaders.
     pub(super) fn should_drain(&self, node: NodeId) -> bool {
         let is_inactive = |head: &Head| head.nodes.get(&node).is_none_or(|node| node.state != NodeState::Active);
-        self.head.as_ref().is_some_and(is_inactive) || self.is_down(node) || self.verdicts.slow.contains(&node)
+        self.head.as_ref().is_some_and(is_inactive) || self.is_down(node) || self.is_slow(node)
     }
 
     pub(super) fn is_down(&self, node: NodeId) -> bool {
