@@ -327,7 +327,7 @@ fn a_saturated_store_is_slow_only_if_all_other_stores_are_far_faster() {
     assert_eq!(rig.run(1).verdicts.slow, []);
 }
 
-/// Node 5 has a saturated store, and shares its busy partition with nodes 3 and 4. All other nodes are ten times as fast.
+/// Node 5 has a saturated store, and shares its busy partition with nodes 3 and 4. The others are ten times as fast.
 fn with_saturated_store() -> Rig {
     let mut rig = Rig::new();
     for id in 1..=5 {

@@ -120,8 +120,8 @@ pub(crate) struct StoreTiming {
     pub(super) size_shift: u32,
     /// The bytes that a batch reports as written for each byte of its commands.
     pub(super) write_factor: usize,
-    /// The nanoseconds that a commit takes per byte, instead of the `speeds` for commands. Zero has no effect. A running
-    /// store sees every change.
+    /// The nanoseconds that a commit takes per byte, instead of the `speeds` for commands. Zero has no effect.
+    /// A running store sees every change.
     pub(super) commit_nanos: Arc<AtomicU64>,
     /// The node's index, and the receiver of its events.
     pub(super) observer: Option<(usize, Sender<(usize, StoreEvent)>)>,
