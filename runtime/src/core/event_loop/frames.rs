@@ -100,7 +100,8 @@ impl Core {
                     }
                     Err(LinkError::RefusedBy { node, refusal })
                 }
-                (Some((_, _, DialState::Up { .. })), FrameKind::Keepalive) => Ok(()),
+                // The welcome ends a probe, but a keepalive may have arrived together with it.
+                (Some((_, _, DialState::Up { .. })) | None, FrameKind::Keepalive) => Ok(()),
                 (Some((node, _, DialState::Up { .. })), FrameKind::Refusal) => {
                     Err(LinkError::RefusedBy { node, refusal: Refusal::read(frame.body)? })
                 }
