@@ -305,7 +305,7 @@ impl Core {
         }
     }
 
-    /// Closes the connections on which the peer has not replied for too long. Runs with each heartbeat.
+    /// Closes the connections on which the peer has not replied for too long, if a round of keepalives is due.
     pub(super) fn close_silent_connections(&mut self, now: Instant) {
         for link in self.host.links.find_silent(&mut self.host.cx) {
             // A bulk connection may have taken this connection with it.

@@ -27,8 +27,8 @@ impl Core {
             self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
             if heartbeat {
                 self.host.flush_heartbeats();
-                self.close_silent_connections(now);
             }
+            self.close_silent_connections(now);
             return;
         }
         if self.host.log.seal_at.take_if(|at| *at <= now).is_some() {
@@ -56,7 +56,6 @@ impl Core {
             self.host.flush_heartbeats();
             self.host.links.adapt_windows();
             self.host.links.send_clock_samples(now);
-            self.close_silent_connections(now);
             self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), now);
             self.lifecycle.query_membership_of_failed(
                 &self.host.cx,
@@ -80,6 +79,8 @@ impl Core {
             self.host.links.resolve_pending_peers(&mut self.host.cx);
             self.host.links.forget_unused_peers(&mut self.host.cx, &self.host.replicas);
         }
+        self.close_silent_connections(now);
+
         // Unread input may contain messages or heartbeats from a leader. While there is unread input, deadlines are delayed by
         // one election timeout, so that elections do not depose live leaders.
         let grace = if self.host.cx.behind { self.host.cx.settings.election_timeout_min.as_nanos() } else { 0 };

@@ -292,9 +292,11 @@ impl Core {
     /// Returns the latest time at which the driver must pass [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
+        let periodic = self.next_heartbeat.min(self.host.links.next_round);
+
         match self.host.cx.phase {
             _ if self.host.cx.has_stopped() => return None,
-            Phase::Failed | Phase::Closing => return Some(self.next_heartbeat),
+            Phase::Failed | Phase::Closing => return Some(periodic),
             Phase::Running | Phase::Stopping => {}
         }
         let others = [
@@ -306,7 +308,7 @@ impl Core {
             self.host.replicas.next_deadline(),
             self.host.links.next_deadline(),
         ];
-        Some(others.iter().fold(self.next_heartbeat, |next, other| next.min(other.unwrap_or(Instant::NEVER))))
+        Some(others.iter().fold(periodic, |next, other| next.min(other.unwrap_or(Instant::NEVER))))
     }
 
     /// Returns whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should

@@ -207,8 +207,8 @@ pub(super) struct Links {
     unflushed: Vec<usize>,
     /// No back-off ends and no handshake times out before this time.
     deadline: Instant,
-    /// When the [silence] of the connections is checked next.
-    next_round: Instant,
+    /// When the silence of the connections is checked next.
+    pub(super) next_round: Instant,
     starved: StarvedReplicas,
     /// Contains every connection in `out` that has paused leaders.
     saturated: BTreeSet<usize>,

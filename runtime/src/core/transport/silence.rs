@@ -40,10 +40,10 @@ impl Silence {
         self.has_received = true;
     }
 
-    /// Returns whether anything has arrived in the round, which has taken `length`.
-    fn end_round(&mut self, length: Duration) -> bool {
+    /// Returns whether anything has arrived in the round.
+    fn end_round(&mut self) -> bool {
         let has_received = std::mem::take(&mut self.has_received);
-        self.length = if has_received { Duration::ZERO } else { self.length + length };
+        self.length = if has_received { Duration::ZERO } else { self.length + ROUND };
         has_received
     }
 }
@@ -71,7 +71,7 @@ impl Links {
         self.out_by_link.get(&link).is_some_and(|&index| self.out[index].silence.has_keepalives)
     }
 
-    /// Ends a round if that is due, and returns the connections that must be closed. Runs with each heartbeat.
+    /// Ends a round if that is due, and returns the connections that must be closed.
     pub(in crate::core) fn find_silent(&mut self, cx: &mut Context) -> Vec<LinkId> {
         if cx.now < self.next_round {
             return Vec::new();
@@ -79,7 +79,6 @@ impl Links {
         self.next_round = cx.now.after(ROUND);
         self.starved.expire(cx.now);
 
-        let length = ROUND.max(cx.config.heartbeat_interval);
         let limit = silence_limit(cx);
         let mut silent = Vec::new();
 
@@ -89,7 +88,7 @@ impl Links {
             }
 
             let out = &mut self.out[index];
-            out.silence.end_round(length);
+            out.silence.end_round();
             if out.silence.length < limit {
                 out.ask_for_reply();
                 out.queue_flush(index, &mut self.unflushed);
@@ -103,7 +102,7 @@ impl Links {
         }
 
         for (&link, accepted) in self.accepted.iter_mut().filter(|(_, accepted)| accepted.expects_keepalives()) {
-            if accepted.silence.end_round(length) && !std::mem::replace(&mut accepted.is_sending, true) {
+            if accepted.silence.end_round() && !std::mem::replace(&mut accepted.is_sending, true) {
                 cx.outputs.push_back(Output::Send { link, buffer: keepalive_frame() });
             }
             silent.extend((accepted.silence.length >= limit).then_some(link));
