@@ -9,6 +9,7 @@ use super::{clock, socket};
 use crate::core::Core;
 use crate::core::port::{CoreId, Input, LinkId};
 use crate::log_throttle::LogThrottle;
+use crate::wire::HEADER_BYTES;
 use raftyard_raft::{Instant, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -26,7 +27,7 @@ pub(super) struct Links {
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
-    /// The links that were just welcomed, and whose stalls the core detects itself.
+    /// The dialled links that were just welcomed, and whose stalls the core detects itself.
     watched: Vec<LinkId>,
     addresses: Addresses,
     warnings: LogThrottle,
@@ -211,6 +212,12 @@ impl Driver {
         // The link may have closed while the core was filling the buffer. The core has been notified, or will be in
         // this turn.
         let Some(&Link::Connected { index, .. }) = self.links.links.get(&link) else { return Ok(None) };
+
+        // The core watches an accepted connection from its welcome on. The keepalives that follow are only a header.
+        if link.is_accepted() && buffer.len() > HEADER_BYTES && self.core.has_keepalives(link) {
+            self.ring.limit_stalls(index, false);
+        }
+
         #[cfg(feature = "tls")]
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
             return tls.send(&mut self.ring, index, buffer);

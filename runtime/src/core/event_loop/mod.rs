@@ -398,7 +398,7 @@ impl Core {
         self.host.links.last_welcomed == Some(link)
     }
 
-    /// Returns whether the core itself closes a dialled connection when it stops delivering. The driver should
+    /// Returns whether the core itself closes a connection when it stops delivering. The driver should
     /// then turn off the timeouts of TCP, which also close a slow connection.
     #[must_use]
     pub fn has_keepalives(&self, link: LinkId) -> bool {

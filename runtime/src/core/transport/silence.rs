@@ -66,9 +66,12 @@ impl Links {
         }
     }
 
-    /// Whether the peer replies on a dialled connection, so that the connection needs no timeout of TCP.
+    /// Whether the peer sends keepalives on a connection, so that the connection needs no timeout of TCP.
     pub(in crate::core) fn has_keepalives(&self, link: LinkId) -> bool {
-        self.out_by_link.get(&link).is_some_and(|&index| self.out[index].silence.has_keepalives)
+        let accepted = self.accepted.get(&link).map(|accepted| accepted.silence);
+        let dialled = self.out_by_link.get(&link).map(|&index| self.out[index].silence);
+
+        accepted.or(dialled).is_some_and(|silence| silence.has_keepalives)
     }
 
     /// Ends a round if that is due, and returns the connections that must be closed.
