@@ -144,7 +144,11 @@ impl Links {
             self.out[index].paused.push(paused, offer.bytes);
         } else if !self.out[index].paused.put_back_if_grown(paused, offer.bytes) {
             self.out[index].note_append(group, offer.bytes);
-            return Pace::Send(if route == BulkRoute::Shared { Channel::Express } else { Channel::Bulk });
+            if route == BulkRoute::Shared {
+                self.out[index].note_shared(offer.bytes);
+                return Pace::Send(Channel::Express);
+            }
+            return Pace::Send(Channel::Bulk);
         }
         self.saturated.insert(index);
         Pace::Pause

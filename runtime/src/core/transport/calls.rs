@@ -46,6 +46,10 @@ impl Links {
         // Calls and appends may each fill one window of a send buffer, so they share a saturated link equally.
         let has_space = |&bulk: &usize| is_next && self.out[bulk].call_bytes < window;
         let Some(bulk) = self.bulk_link(index).filter(has_space) else { return false };
+        if bulk == index {
+            self.out[index].note_shared(bytes);
+        }
+
         let is_sent = self.put_in_order(bulk, kind, data, body);
         self.out[bulk].call_bytes += if is_sent { bytes } else { 0 };
         is_sent

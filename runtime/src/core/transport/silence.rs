@@ -32,6 +32,8 @@ pub(super) struct Silence {
     has_keepalives: bool,
     has_received: bool,
     length: Duration,
+    /// The position at which the last bulk data on a message connection ends.
+    shared_until: u64,
 }
 
 impl Silence {
@@ -57,7 +59,7 @@ impl Links {
     /// Starts to count the silence of a connection whose handshake has announced the wire version `version`.
     pub(in crate::core) fn watch_silence(&mut self, link: LinkId, version: u8) {
         let silence =
-            Silence { has_keepalives: version >= KEEPALIVE_VERSION, has_received: true, length: Duration::ZERO };
+            Silence { has_keepalives: version >= KEEPALIVE_VERSION, has_received: true, ..Silence::default() };
 
         if let Some(accepted) = self.accepted.get_mut(&link) {
             accepted.silence = silence;
@@ -86,12 +88,14 @@ impl Links {
         let mut silent = Vec::new();
 
         for index in 0..self.out.len() {
-            if !self.expects_replies(index) {
+            let out = &mut self.out[index];
+            if !out.expects_replies() {
                 continue;
             }
 
-            let out = &mut self.out[index];
-            out.silence.end_round();
+            if !out.has_delayed_markers() {
+                out.silence.end_round();
+            }
             if out.silence.length < limit {
                 out.ask_for_reply();
                 out.queue_flush(index, &mut self.unflushed);
@@ -124,18 +128,6 @@ impl Links {
         (out.is_up() && carries_data && may_have_stalled).then_some((out.node, out.core, out.silence.length))
     }
 
-    /// A peer without keepalives replies only to the markers of a message connection. A marker may wait for long if
-    /// that connection also carries the bulk data.
-    fn expects_replies(&self, index: usize) -> bool {
-        let out = &self.out[index];
-        let has_prompt_markers = || {
-            let bulk = self.out_by_place.get(&(out.node, out.core, Traffic::Bulk));
-            out.traffic == Traffic::Messages && bulk.is_none_or(|&bulk| self.out[bulk].is_up())
-        };
-
-        out.is_up() && (out.silence.has_keepalives || has_prompt_markers())
-    }
-
     fn peer_core(&self, link: LinkId) -> Option<CoreId> {
         let dialled = || self.dialled_peer(link).map(|(_, core, _)| core);
         self.accepted.get(&link).map(|accepted| accepted.core).or_else(dialled)
@@ -143,6 +135,21 @@ impl Links {
 }
 
 impl OutLink {
+    /// Notes that this message connection is about to get `bytes` bytes of bulk data.
+    pub(super) const fn note_shared(&mut self, bytes: usize) {
+        self.silence.shared_until = self.position() + bytes as u64;
+    }
+
+    /// A peer without keepalives replies only to the markers of a message connection.
+    fn expects_replies(&self) -> bool {
+        self.is_up() && (self.silence.has_keepalives || self.traffic == Traffic::Messages)
+    }
+
+    /// Whether a peer without keepalives cannot reply yet, because the markers wait behind bulk data.
+    const fn has_delayed_markers(&self) -> bool {
+        !self.silence.has_keepalives && !self.window.has_delivered(self.silence.shared_until)
+    }
+
     fn ask_for_reply(&mut self) {
         if !self.silence.has_keepalives {
             self.writer.finish(&mut self.buffer);

@@ -58,6 +58,11 @@ impl Window {
         (position - self.delivered) as usize
     }
 
+    /// Whether the peer has confirmed the bytes of the message connection up to `position`.
+    pub(super) const fn has_delivered(&self, position: u64) -> bool {
+        self.delivered >= position
+    }
+
     /// Starts to count the bytes of a new message connection.
     pub(super) const fn restart(&mut self) {
         (self.delivered, self.marked) = (0, 0);
