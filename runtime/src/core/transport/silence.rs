@@ -6,12 +6,13 @@
 //! counted in this core's own rounds, so that a stall of this core is not mistaken for the silence of its peers.
 
 use super::sending::put_frame;
-use super::{Accepted, InLink, Links, OutLink, Traffic};
+use super::starved::Stall;
+use super::{Accepted, DialState, InLink, Links, OutLink, Traffic};
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::wire::{FrameKind, finish_frame, start_frame};
-use raftyard_raft::NodeId;
+use raftyard_raft::{Instant, NodeId};
 use std::time::Duration;
 
 /// The first wire version with keepalive frames.
@@ -118,14 +119,18 @@ impl Links {
     }
 
     /// If a dialled connection that is about to be closed may have stopped delivering entries or snapshots, returns
-    /// its receiver and the length of its silence.
-    pub(super) fn stalled_receiver(&self, link: LinkId) -> Option<(NodeId, CoreId, Duration)> {
+    /// its receiver and the stall.
+    pub(super) fn stalled_receiver(&self, now: Instant, link: LinkId) -> Option<(NodeId, CoreId, Stall)> {
         let out = &self.out[*self.out_by_link.get(&link)?];
+        let DialState::Up { since: established_at } = out.state else { return None };
         let carries_data = matches!(out.traffic, Traffic::Messages | Traffic::Bulk | Traffic::Snapshots);
 
         // Without keepalives, a timeout of TCP looks like any other close.
         let may_have_stalled = out.silence.length >= OVERDUE || !out.silence.has_keepalives;
-        (out.is_up() && carries_data && may_have_stalled).then_some((out.node, out.core, out.silence.length))
+        let started_at = Instant(now.0.saturating_sub(out.silence.length.as_nanos() as u64));
+        let stall = Stall { established_at, started_at, closed_at: now };
+
+        (carries_data && may_have_stalled).then_some((out.node, out.core, stall))
     }
 
     fn peer_core(&self, link: LinkId) -> Option<CoreId> {

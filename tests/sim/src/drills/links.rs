@@ -94,7 +94,8 @@ fn large_packets_dropped(drill: &mut Drill) -> Result<(), String> {
 
     drill.world.net.large_packets.extend(others(follower).map(|node| ((node, follower), LargePackets::Dropped)));
     propose_large(drill)?;
-    drill.advance(DETECTION)?;
+    // The replica is starved once the connection that replaces the first stalled connection has stalled too.
+    drill.advance(DETECTION * 2)?;
 
     let end = drill.world.now.after(TIMEOUT);
     while drill.world.now < end {
