@@ -31,8 +31,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// A large ping needs a packet of the full size on Ethernet.
-const LARGE_PING_BYTES: usize = 2 << 10;
+/// A large ping needs a packet of the full size, even with jumbo frames. It also exceeds half of the transport's
+/// smallest window, so it takes the bulk connection unless the link has just delivered much data. A link that drops it
+/// therefore does not stall the small messages.
+const LARGE_PING_BYTES: usize = 17 << 10;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Message {

@@ -85,8 +85,8 @@ pub(super) async fn ping_doubted_nodes(network: &Network) {
             // A link that drops only large packets must stay avoided. Other pings are small, so they pass under load.
             let data = if network.reach().is_avoided(node) { &large } else { &small };
             let result = match network.begin_call(timeout, node, data.clone()).await {
-                Err(CallError::NotHandled(NotHandled::TooLarge { .. })) => {
-                    network.begin_call(timeout, node, small.clone()).await
+                Err(CallError::NotHandled(NotHandled::TooLarge { bytes_max, .. })) => {
+                    network.begin_call(timeout, node, data.slice(..bytes_max.min(data.len()))).await
                 }
                 result => result,
             };
