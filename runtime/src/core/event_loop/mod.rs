@@ -292,7 +292,7 @@ impl Core {
     /// Returns the latest time at which the driver must pass [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let periodic = self.next_heartbeat.min(self.host.links.next_round);
+        let periodic = self.next_heartbeat.min(self.host.links.next_round());
 
         match self.host.cx.phase {
             _ if self.host.cx.has_stopped() => return None,

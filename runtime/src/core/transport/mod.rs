@@ -208,7 +208,7 @@ pub(super) struct Links {
     /// No back-off ends and no handshake times out before this time.
     deadline: Instant,
     /// When the silence of the connections is checked next.
-    pub(super) next_round: Instant,
+    next_round: Instant,
     starved: StarvedReplicas,
     /// Contains every connection in `out` that has paused leaders.
     saturated: BTreeSet<usize>,

@@ -77,6 +77,12 @@ impl Links {
         accepted.or(dialled).is_some_and(|silence| silence.has_keepalives)
     }
 
+    /// When [`find_silent`](Links::find_silent) is due. A core without connections does not wake up for it.
+    #[inline]
+    pub(in crate::core) fn next_round(&self) -> Instant {
+        if self.out.is_empty() && self.accepted.is_empty() { Instant::NEVER } else { self.next_round }
+    }
+
     /// Ends a round if that is due, and returns the connections that must be closed.
     pub(in crate::core) fn find_silent(&mut self, cx: &mut Context) -> Vec<LinkId> {
         if cx.now < self.next_round {
