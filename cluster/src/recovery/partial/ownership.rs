@@ -30,7 +30,7 @@ struct Orphan<'a> {
     owner: Option<&'a Descriptor>,
     /// The version of the owner's entry in the catalog.
     listed: Option<(u64, LogIndex)>,
-    /// For keys without an owner, the group that their left neighbour names. It distinguishes two splits at one key.
+    /// The group that the left neighbour names, unless that group is the owner. It distinguishes two splits at one key.
     expected: Option<GroupId>,
 }
 
@@ -40,6 +40,13 @@ impl<'a> Ownership<'a> {
         let groups = census.groups();
         let mut descriptors: Vec<&Descriptor> = groups.values().flat_map(Group::descriptors).collect();
         descriptors.order_by_key(|descriptor| Reverse(descriptor.generation));
+
+        let mut next_at = OrderedMap::<Bytes, GroupId>::new();
+        for &left in descriptors.iter().rev() {
+            if let Some((end, next)) = left.range.end.clone().zip(left.next) {
+                next_at.insert(end, next);
+            }
+        }
 
         let mut ownership = Ownership {
             groups,
@@ -67,18 +74,14 @@ impl<'a> Ownership<'a> {
 
             let listed = ownership.groups[&descriptor.group].entry.map(Versioned::version);
             for range in owned {
-                ownership.add_orphan(Orphan { range, owner: Some(descriptor), listed, expected: None });
+                let expected = next_at.get(&range.start).copied().filter(|next| *next != descriptor.group);
+                ownership.add_orphan(Orphan { range, owner: Some(descriptor), listed, expected });
             }
         }
 
         for range in unclaimed.into_ranges() {
-            let left = descriptors.iter().find(|left| left.range.end.as_ref() == Some(&range.start));
-            ownership.add_orphan(Orphan {
-                range,
-                owner: None,
-                listed: None,
-                expected: left.and_then(|left| left.next),
-            });
+            let expected = next_at.get(&range.start).copied();
+            ownership.add_orphan(Orphan { range, owner: None, listed: None, expected });
         }
         ownership
     }

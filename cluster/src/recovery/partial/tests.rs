@@ -197,8 +197,14 @@ fn the_children_of_two_splits_at_the_same_key_are_not_mistaken_for_one_lost_part
     let mut split_again = record(2, "..m", 4, LIVE);
     split_again.descriptor.next = Some(GroupId(9));
 
-    let assessment = Assessment::new(&census([(1, record(2, "..m", 2, LIVE))]), &census([(1, split_again)]));
-    assert!(!assessment.has_work());
+    let mut first = census([(1, record(2, "..m", 2, LIVE))]);
+    let mut second = census([(1, split_again)]);
+    assert!(!Assessment::new(&first, &second).has_work());
+
+    // The catalog has heard of neither split.
+    first.entries.push(entry(record(2, "..", 1, LIVE)));
+    second.entries.clone_from(&first.entries);
+    assert!(!Assessment::new(&first, &second).has_work());
 }
 
 #[test]
