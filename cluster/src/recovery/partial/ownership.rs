@@ -102,9 +102,11 @@ impl<'a> Ownership<'a> {
         self.descriptors(id).any(|descriptor| self.orphaned.overlaps(&descriptor.range))
     }
 
-    /// Whether a group that is not live still owns keys, none of which is confirmed as orphaned.
+    /// Whether a group that is not live still owns its first key, which is not confirmed as orphaned. Its other keys
+    /// prove nothing, because an outdated descriptor may include the keys of a lost child.
     pub(super) fn is_changing(&self, id: GroupId) -> bool {
-        self.descriptors(id).next().is_some() && !self.superseded.contains(&id) && !self.has_orphaned_keys(id)
+        let Some(descriptor) = self.descriptors(id).next() else { return false };
+        !self.superseded.contains(&id) && !self.orphaned.contains(&descriptor.range.start)
     }
 
     fn descriptors(&self, id: GroupId) -> impl Iterator<Item = &'a Descriptor> {

@@ -233,3 +233,17 @@ fn a_frozen_source_does_not_thaw_while_its_target_moves_past_the_censuses() {
 
     assert!(Assessment::new(&first, &second).obstacle.is_some());
 }
+
+#[test]
+fn the_lost_child_of_a_moving_target_does_not_thaw_its_source() {
+    let censuses = [0, 7].map(|index| {
+        let source = record(3, "m..t", 3, LIVE).with_phase(Phase::Frozen(MERGE));
+        let mut census = census([(2, source), (1, record(2, "..", 1, LOST)), (1, record(4, "t..", 2, LOST))]);
+
+        census.entries.push(entry(record(2, "..m", 3, LIVE)));
+        census.entries[0].members.index = LogIndex(index);
+        census
+    });
+
+    assert!(Assessment::new(&censuses[0], &censuses[1]).obstacle.is_some());
+}
