@@ -15,12 +15,20 @@ use std::sync::Arc;
 const STEPS_MAX: usize = 32;
 
 /// Checks that every key of the range serves a linearizable read. A frozen partition proves nothing, because a lost
-/// neighbour may have absorbed it.
-pub(super) async fn check_serves(groups: &GroupClient, range: &KeyRange) -> Result<(), String> {
+/// neighbour may have absorbed it. Both censuses may have missed a partition, so its record is checked here.
+pub(super) async fn check_serves(
+    groups: &GroupClient,
+    assessment: &Assessment,
+    range: &KeyRange,
+) -> Result<(), String> {
     let mut next = Some(range.start.clone());
 
     while let Some(key) = next.filter(|key| range.contains(key)) {
-        next = read(groups, &key, Record::is_serving).await?.descriptor.range.end.clone();
+        let record = read(groups, &key, Record::is_serving).await?;
+        if assessment.conflicts_with(&record) {
+            return Err(format!("partition {} is still changing", record.group()));
+        }
+        next = record.descriptor.range.end.clone();
     }
     Ok(())
 }

@@ -80,7 +80,8 @@ impl<'a> Round<'a> {
             return Err(obstacle);
         }
 
-        run_all(assessment.changing.iter().map(|range| check_serves(self.groups, range)).collect()).await?;
+        let checks = assessment.changing.iter().map(|range| check_serves(self.groups, &assessment, range)).collect();
+        run_all(checks).await?;
         Ok(assessment)
     }
 

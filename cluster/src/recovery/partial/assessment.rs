@@ -3,7 +3,7 @@
 use super::groups::{Census, Group, StoredCopy};
 use super::ownership::Ownership;
 use crate::erased::{OrderBy, OrderedMap};
-use crate::partition::{Attempt, Phase};
+use crate::partition::{Attempt, Phase, Record};
 use crate::range::map::Versioned;
 use crate::range::{Descriptor, KeyRange};
 use crate::recovery::choice::{Choice, Condition};
@@ -78,6 +78,15 @@ impl Assessment {
 
     pub(crate) fn has_work(&self) -> bool {
         !self.thaws.is_empty() || !self.replacements.is_empty()
+    }
+
+    /// Whether a partition that serves has keys that a replacement would take, or may get such keys from its merge.
+    pub(crate) fn conflicts_with(&self, serving: &Record) -> bool {
+        let own = &serving.descriptor.range;
+        let source_start = own.end.as_ref().filter(|_| matches!(serving.phase, Phase::Merging(_)));
+
+        let mut replaced = self.replacements.iter().flat_map(Replacement::ranges);
+        replaced.any(|range| range.overlaps(own) || source_start.is_some_and(|key| range.contains(key)))
     }
 
     /// The ranges that may lose writes.

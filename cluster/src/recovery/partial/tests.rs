@@ -247,3 +247,20 @@ fn the_lost_child_of_a_moving_target_does_not_thaw_its_source() {
 
     assert!(Assessment::new(&censuses[0], &censuses[1]).obstacle.is_some());
 }
+
+#[test]
+fn a_lost_source_is_not_replaced_beside_a_merging_target_that_both_censuses_have_missed() {
+    let target = record(2, "..m", 1, LIVE);
+    let censuses = [0, 7].map(|index| {
+        let mut census = census([(1, record(3, "m..", 1, LOST).with_phase(Phase::Frozen(MERGE)))]);
+
+        census.entries.push(entry(target.clone()));
+        census.entries[0].members.index = LogIndex(index);
+        census
+    });
+    let assessment = Assessment::new(&censuses[0], &censuses[1]);
+
+    assert!(assessment.conflicts_with(&target.with_phase(Phase::Merging(MERGE))));
+    assert!(assessment.conflicts_with(&record(2, "..", 2, LIVE)));
+    assert!(!assessment.conflicts_with(&target.with_phase(Phase::Aborting(MERGE))));
+}
