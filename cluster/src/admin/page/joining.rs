@@ -3,6 +3,8 @@
 use super::html::Text;
 use crate::admin::syntax;
 use crate::status::{ClusterStatus, ProblemKind};
+use raftyard_node::NodeId;
+use raftyard_node::service::Ticket;
 use std::fmt::{self, Formatter};
 use std::net::SocketAddr;
 
@@ -47,6 +49,9 @@ fn write_create(f: &mut Formatter<'_>, status: &ClusterStatus, listen: Option<So
         None => "HOST:PORT".to_owned(),
     };
 
+    // A node that waits for its id takes the id in this command.
+    let id = if Ticket::of(status.node).is_some() { NodeId(1) } else { status.node };
+
     write!(f, "Create a new cluster. Append its other nodes, as in <kbd>{usage}</kbd>:")?;
-    write!(f, "<pre>raftyard partitions {OWN_ADDRESS} create {} {address}</pre>", status.node)
+    write!(f, "<pre>raftyard partitions {OWN_ADDRESS} create {id} {address}</pre>")
 }

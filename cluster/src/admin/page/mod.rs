@@ -20,6 +20,7 @@ pub(super) use query::Query;
 use super::privacy::Access;
 use crate::status::ClusterStatus;
 use html::Text;
+use raftyard_node::service::Ticket;
 use std::fmt::{self, Formatter};
 use std::net::SocketAddr;
 
@@ -69,6 +70,8 @@ impl Page<'_> {
     fn write_header(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let typed = if self.access == Access::Granted { self.query.typed.as_str() } else { "" };
         let token_form = if self.access == Access::NeedsToken { TOKEN_FORM } else { "" };
+        let node = self.status.node;
+        let name = if Ticket::of(node).is_some() { "This node".to_owned() } else { format!("Node {node}") };
 
         writeln!(
             f,
@@ -76,9 +79,8 @@ impl Page<'_> {
 <form role="search" action="#"><input type="search" name="key" value="{}" aria-label="Key" spellcheck="false"
  autocapitalize="off" placeholder="Find a key's partition, such as user/42 or \x00\xff"><button>Find</button></form>
 {token_form}<nav><small id="updated"></small>
-<a href="node">Node {}</a> <a href="metrics">Metrics</a></nav></header>"##,
-            Text::long(typed),
-            self.status.node
+<a href="node">{name}</a> <a href="metrics">Metrics</a></nav></header>"##,
+            Text::long(typed)
         )
     }
 

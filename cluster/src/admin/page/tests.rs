@@ -11,6 +11,7 @@ use crate::scheduler::{OperationReason, OperationState};
 use crate::status::fixtures::{Inputs, add_operations, find_problems};
 use crate::status::{ClusterStatus, ProblemKind};
 use raftyard_node::NodeId;
+use raftyard_node::service::Ticket;
 use std::collections::BTreeSet;
 
 const MARKUP: &str = r#""><xss a='&lt;"#;
@@ -254,6 +255,21 @@ fn a_problem_of_any_kind_is_shown_with_its_advice_and_colours_its_node() {
         assert!(page.contains("Run <kbd>this</kbd>.") && page.contains(problem.runbook), "{kind:?}");
         assert!(page.contains("id=\"node-2\" class=\"card warning") && !page.contains("<h1 class=\"good"), "{kind:?}");
     }
+}
+
+#[test]
+fn a_node_without_an_id_offers_a_create_that_gives_it_one() {
+    let mut inputs = Inputs::new(3, ["m"]);
+    inputs.view.alive.pop();
+
+    let mut status = inputs.status();
+    status.node = Ticket::new(0).node();
+    status.nodes.clear();
+    status.problems[0].kind = ProblemKind::NotMember;
+    status.problems[0].text = "Run `create`.".to_owned();
+
+    let page = render(&status, "");
+    assert!(page.contains(" create 1 HOST:PORT</pre>") && !page.contains(&status.node.to_string()), "{page}");
 }
 
 #[test]
