@@ -6,7 +6,7 @@
 use crate::cluster::Cluster;
 use crate::environment::Operation;
 use crate::range::KeyRange;
-use crate::status::{ClusterStatus, NodeStatus, PartitionStatus, ProblemKind};
+use crate::status::{ClusterProblem, ClusterStatus, NodeStatus, PartitionStatus, ProblemKind};
 use crate::vitals::NodeCondition;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -71,6 +71,16 @@ pub(super) fn hide_stored_data(status: &mut ClusterStatus) {
             (kind, _) if has_public_text(kind) => {}
             (kind, _) => problem.text = format!("There is a problem of the kind {} {HIDDEN}.", kind.name()),
         }
+    }
+}
+
+/// Whether the problem's text may include the error of a store or of a command.
+pub(super) fn may_quote_error(status: &ClusterStatus, problem: &ClusterProblem) -> bool {
+    match problem.kind {
+        ProblemKind::NodeUnhealthy => {
+            status.nodes.iter().any(|node| Some(node.spec.id) == problem.node && quotes_store(node))
+        }
+        kind => !has_public_text(kind),
     }
 }
 

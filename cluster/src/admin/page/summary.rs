@@ -1,6 +1,7 @@
 //! The cluster's state, its totals and its problems.
 
 use super::html::{Text, Tone, badge, write_remainder};
+use crate::admin::privacy::may_quote_error;
 use crate::admin::report::{self, UNKNOWN, lower_bound};
 use crate::display::{counted, duration, ids};
 use crate::status::{ClusterProblem, ClusterStatus, ProblemKind};
@@ -113,7 +114,7 @@ pub(super) fn write_problems(f: &mut Formatter<'_>, status: &ClusterStatus) -> f
     write!(f, r#"<section id="problems"><h2>{}</h2><ul class="card">"#, counted(status.problems.len(), "problem"))?;
     for (index, problem) in shown.iter().enumerate() {
         let is_advice_new = shown[..index].iter().all(|earlier| earlier.advice != problem.advice);
-        write_problem(f, problem, is_advice_new)?;
+        write_problem(f, status, problem, is_advice_new)?;
     }
     f.write_str("</ul>")?;
 
@@ -121,10 +122,19 @@ pub(super) fn write_problems(f: &mut Formatter<'_>, status: &ClusterStatus) -> f
     f.write_str("</section>")
 }
 
-fn write_problem(f: &mut Formatter<'_>, problem: &ClusterProblem, is_advice_new: bool) -> fmt::Result {
+fn write_problem(
+    f: &mut Formatter<'_>,
+    status: &ClusterStatus,
+    problem: &ClusterProblem,
+    is_advice_new: bool,
+) -> fmt::Result {
     let tone = Tone::of(problem.kind);
     write!(f, "<li>{}<div><strong>", badge(tone, tone))?;
-    write_with_commands(f, &problem.text)?;
+    if may_quote_error(status, problem) {
+        write!(f, "{}", Text::sentence(&problem.text))?;
+    } else {
+        write_with_commands(f, &problem.text)?;
+    }
     f.write_str("</strong>")?;
 
     if is_advice_new {

@@ -10,6 +10,7 @@ use crate::range::map::RangeMap;
 use crate::scheduler::{OperationReason, OperationState};
 use crate::status::fixtures::{Inputs, add_operations, find_problems};
 use crate::status::{ClusterStatus, ProblemKind};
+use crate::vitals::NodeCondition;
 use raftyard_node::NodeId;
 use raftyard_node::service::Ticket;
 use std::collections::BTreeSet;
@@ -103,6 +104,17 @@ fn keys_names_and_errors_stay_text() {
     let linked = page.matches("%22%3E%3Cxss").count();
     assert!(escaped > 100 && escaped + linked == page.matches("xss").count(), "{page}");
     assert!(!page.contains("'&lt;"), "{page}");
+}
+
+#[test]
+fn a_key_in_the_error_of_a_store_does_not_look_like_a_command() {
+    let mut status = Inputs::new(3, ["m"]).status();
+    status.nodes[0].condition = NodeCondition::Failing;
+    status.nodes[0].problem = Some("its storage fails: cannot write `remove 2`".to_owned());
+    find_problems(&mut status);
+
+    let page = render(&status, "");
+    assert!(page.contains("cannot write `remove 2`"), "{page}");
 }
 
 #[test]
@@ -244,7 +256,7 @@ fn a_problem_of_any_kind_is_shown_with_its_advice_and_colours_its_node() {
     inputs.view.alive.pop();
     let mut problem = inputs.status().problems.remove(0);
     problem.node = Some(NodeId(2));
-    problem.text = "Run `this`.".to_owned();
+    problem.advice = "Run `this`.".to_owned();
 
     for &kind in ProblemKind::ALL {
         let mut status = Inputs::new(3, ["m"]).status();
