@@ -393,27 +393,33 @@ function corruptTables(store, text) {
 async function checkFullDisk(page, node) {
   const mount = 'mkdir -p "$0" && mount -t tmpfs -o size=64m none "$0" && exec "$@"';
   await node.start(["unshare", "--map-root-user", "--mount", "sh", "-c", mount, node.store]);
-  await openSingleNode(page, node);
-  await waitForText(page, `#node-${node.id}`, "of 64.0 MiB used");
+  await node.command(`create ${node.id} ${node.listen}`);
+  await node.ask("put old value");
 
-  const filler = `/proc/${node.child?.pid}/root${node.store}/filler`;
-  assert.throws(() => fs.writeFileSync(filler, Buffer.alloc(64 << 20)), { code: "ENOSPC" });
+  // These problems name no key, so the page gets no token.
+  await page.goto(node.url);
+  await waitForText(page, `#node-${node.id}.good`, "of 64.0 MiB used");
 
-  // The store may have reserved some space. A write can fail or wait, so its reply does not matter.
-  const client = net.connect(node.clientPort, "127.0.0.1").resume();
-  let writes = 0;
-  await waitUntil("a problem", async () => {
-    if (!client.writableNeedDrain) client.write(`put key${writes++} ${randomBytes(400_000).toString("hex")}\n`);
-    return (await page.locator("#problems li").count()) > 0;
-  });
-  client.destroy();
+  // This leaves half of the store's reserve.
+  const volume = `/proc/${node.child?.pid}/root${node.store}`;
+  const filler = `${volume}/filler`;
+  const { bavail, bsize } = fs.statfsSync(volume);
+  fs.writeFileSync(filler, Buffer.alloc(bavail * bsize - (8 << 20)));
 
+  await waitForText(page, "h1.critical", "Partitions full");
+  await waitForText(page, "#problems li", "is full, and serves only reads and deletions");
+  await waitForText(page, "#problems li", new RegExp(`The store of node ${node.id} is \\d+% full`));
+  assert.match(await node.send("put new value"), /^error/);
+  assert.match(await node.send("get old"), /^ok value/);
+
+  assert.throws(() => fs.appendFileSync(filler, Buffer.alloc(64 << 20)), { code: "ENOSPC" });
   await waitForText(page, `#node-${node.id}`, /(9\d|100)% of 64.0 MiB used/);
   await look(page, `${out}/cluster-full-disk`, "MiB used");
   assert.equal(await page.locator(`h1.good, #node-${node.id}.good`).count(), 0, "a full node looks healthy");
 
   fs.rmSync(filler);
   await page.locator("h1.good").waitFor();
+  await node.ask("put new value");
 }
 
 /** @type {(newPage: () => Promise<Page>, nodes: ClusterNode[]) => Promise<void>} */

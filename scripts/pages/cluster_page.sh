@@ -2,6 +2,7 @@
 # Checks the status page of a Cluster in a browser, with real nodes and with the page of 100,000 partitions. The nodes
 # split, drain, freeze and fail, and the test includes a proxy, a corrupt store and a full disk.
 # Needs Node.js 26, unshare with user namespaces, and chromium on the PATH or in CHROMIUM.
+# The volume of target must not be nearly full, because the nodes would report low_space.
 # Leaves screenshots in target/page.
 # Usage: scripts/pages/cluster_page.sh [PROGRAM]
 # PROGRAM has the flags and the protocol of examples/ranges, which is the default, and keeps its store in DIR/data.

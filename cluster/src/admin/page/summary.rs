@@ -21,6 +21,7 @@ pub(super) fn state(status: &ClusterStatus) -> (Tone, &'static str) {
         Some(ProblemKind::Stopped | ProblemKind::NoMajority | ProblemKind::NoSoundCopy | ProblemKind::NoLeader) => {
             (Tone::Critical, "Partitions unavailable")
         }
+        Some(ProblemKind::Full) => (Tone::Critical, "Partitions full"),
         Some(kind) if kind.is_critical() => (Tone::Critical, "Requests fail"),
         Some(_) => (Tone::Warning, "Serving, but needs attention"),
     }
