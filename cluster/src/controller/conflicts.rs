@@ -7,7 +7,7 @@ use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::router::{HOW_TO_REJOIN, MembershipTracker, NodeViews};
 use raftyard_node::NodeId;
-use raftyard_node::service::{Conflict, Refusal, Ticket};
+use raftyard_node::service::{Conflict, PLACEHOLDER_IDS, Refusal, Ticket};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -119,8 +119,16 @@ impl Conflicts {
 
     /// Returns the reason if a peer rejects this node's id as removed, or as used with another log directory.
     pub(super) fn reused_id_rejection(&self) -> Option<String> {
-        let is_reused = |(_, conflict): &(NodeId, Conflict)| {
+        self.reused_id_rejection_by(|_| true)
+    }
+
+    /// Like [`reused_id_rejection`](Conflicts::reused_id_rejection), but asks only some peers. A placeholder never
+    /// counts, because its address may lead to any cluster, and no connection ever clears its conflict.
+    pub(super) fn reused_id_rejection_by(&self, counts: impl Fn(NodeId) -> bool) -> Option<String> {
+        let is_reused = |(node, conflict): &(NodeId, Conflict)| {
             matches!(conflict, Conflict::RejectedByPeer(Refusal::Store | Refusal::Retired))
+                && !PLACEHOLDER_IDS.contains(&node.0)
+                && counts(*node)
         };
 
         let (node, _) = self.membership.conflicts().into_iter().find(is_reused)?;
@@ -188,9 +196,12 @@ fn describe_as(own: NodeId, node: NodeId, peer: &str, conflict: Conflict, identi
             "an empty node without an id runs at the address of {peer}. Mount the original volumes, or run \
              `add HOST:PORT` with that address, and then `remove {node}`"
         ),
-        Conflict::RejectedByPeer(Refusal::Retired) => {
-            format!("{peer} rejects node {own}, which was permanently removed from the cluster. {HOW_TO_REJOIN}")
-        }
+        // A ban does not name its cluster, so it does not prove that this node's data is obsolete.
+        Conflict::RejectedByPeer(Refusal::Retired) => format!(
+            "{peer} rejects node {own} as permanently removed, but an outdated address may lead to another cluster. If \
+             `status` on a member still lists node {own}, keep its data and check the addresses. Otherwise, node {own} \
+             was removed. {HOW_TO_REJOIN}"
+        ),
         Conflict::RejectedByPeer(refusal) => format!("{peer} rejects node {own}: {refusal}"),
         Conflict::RejectedHere(refusal) => format!("node {own} rejects {peer}: {refusal}"),
     }
@@ -223,5 +234,11 @@ mod tests {
         assert_eq!(explain(Conflict::RejectedHere(Refusal::Node(own))), None);
         assert!(explain(Conflict::RejectedByPeer(Refusal::Node(NodeId(5)))).is_some());
         assert!(explain(Conflict::RejectedHere(Refusal::Store)).is_some());
+    }
+
+    #[test]
+    fn a_single_ban_asks_for_a_check_before_any_deletion() {
+        let text = describe(NodeId(4), NodeId(1), Conflict::RejectedByPeer(Refusal::Retired), None);
+        assert!(text.find("keep its data").unwrap() < text.find("delete").unwrap(), "{text}");
     }
 }

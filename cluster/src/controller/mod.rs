@@ -204,7 +204,7 @@ pub(crate) fn for_cluster(
     let node_reporter = NodeReporter::new(&views, &catalog, &watchdog, list_jobs);
     let cluster_calls = ClusterCalls::new(&views, &catalog, &bootstrap, &leader, &verifier, node_reporter);
     let calls = CallServer::new(&views, &auditor, &space, Some(cluster_calls));
-    let probes = Arc::new(Probes::new(&views, &catalog, &conflicts));
+    let probes = Arc::new(Probes::new(&views, &catalog, &addresses, &conflicts));
     let handles = Handles {
         views: Arc::clone(&views),
         config: Arc::clone(bootstrap.config()),

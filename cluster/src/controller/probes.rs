@@ -7,6 +7,7 @@
 use super::client::CatalogClient;
 use super::conflicts::Conflicts;
 use super::survey::groups_led_by;
+use crate::addresses::Addresses;
 use crate::catalog::CATALOG;
 use crate::context::NodeContext;
 use crate::erased::concurrent::join_all;
@@ -38,6 +39,7 @@ pub(crate) struct Probes {
     membership: Arc<MembershipTracker>,
     storage: Storage,
     catalog: Arc<CatalogClient>,
+    addresses: Arc<Addresses>,
     conflicts: Arc<Conflicts>,
     /// A message starts a query of the cores.
     wants_health: (flume::Sender<()>, flume::Receiver<()>),
@@ -77,7 +79,12 @@ pub(crate) enum Reason {
 }
 
 impl Probes {
-    pub(super) fn new(views: &NodeViews, catalog: &Arc<CatalogClient>, conflicts: &Arc<Conflicts>) -> Probes {
+    pub(super) fn new(
+        views: &NodeViews,
+        catalog: &Arc<CatalogClient>,
+        addresses: &Arc<Addresses>,
+        conflicts: &Arc<Conflicts>,
+    ) -> Probes {
         Probes {
             context: views.context.clone(),
             node: Arc::clone(&views.node),
@@ -85,6 +92,7 @@ impl Probes {
             membership: Arc::clone(&views.membership),
             storage: views.storage.clone(),
             catalog: Arc::clone(catalog),
+            addresses: Arc::clone(addresses),
             conflicts: Arc::clone(conflicts),
             wants_health: flume::bounded(1),
             wants_progress: flume::bounded(1),
@@ -147,14 +155,15 @@ impl Probes {
     fn check_membership(&self) -> Result<(), Reason> {
         let own = self.context.node_id();
         let is_listed = self.catalog.view().head.as_ref().is_some_and(|head| head.nodes.contains_key(&own));
+        let rejection = || self.conflicts.reused_id_rejection_by(|node| !self.addresses.has_vanished(node));
 
         let reason = match (self.membership.permanent_failure(), self.membership.state()) {
             (Some(problem), _) => Some(problem.details),
             (None, Membership::Waiting(reason)) => Some(reason),
             (None, _) if is_listed && self.catalog.is_current() => None,
             // A node that was removed while it was down learns that only from the rejections of its peers.
-            (None, _) if is_listed => self.conflicts.reused_id_rejection(),
-            (None, _) => Some(self.conflicts.reused_id_rejection().unwrap_or_else(|| {
+            (None, _) if is_listed => rejection(),
+            (None, _) => Some(rejection().unwrap_or_else(|| {
                 format!("node {own} has not found itself in the catalog of a cluster; run `add` on a member")
             })),
         };
