@@ -17,7 +17,7 @@ use crate::router::{Membership, MembershipTracker, Network, NodeViews};
 use crate::vitals::NodeCondition;
 use futures_lite::future::or;
 use futures_util::future::join;
-use raftyard_node::errors::{CallError, NoReply, Unavailable};
+use raftyard_node::errors::{CallError, NotHandled, Unavailable};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -74,7 +74,7 @@ pub(crate) enum Reason {
     Starting,
     #[error("the node is catching up with the leaders of its partitions")]
     Behind,
-    #[error("node {0} accepts this node's connections but does not reply; check that it can reach this node's address")]
+    #[error("node {0} is running but does not reply; check its load, and that it can reach this node's address")]
     NoReply(NodeId),
 }
 
@@ -264,8 +264,8 @@ impl Probes {
         for (node, reply) in nodes.into_iter().zip(replies) {
             match reply {
                 Ok(led) if led.iter().any(|group| groups.contains(group)) => return Err(Reason::Behind),
-                // The peer runs, and may lead. This happens while its DNS still has an earlier address of this node.
-                Err(CallError::NoReply(NoReply::TimedOut(_) | NoReply::ConnectionLost(_))) => {
+                // The peer runs, and may lead. It is overloaded, or its DNS still has an earlier address of this node.
+                Err(CallError::NoReply(_) | CallError::NotHandled(NotHandled::QueueFull { .. })) => {
                     return Err(Reason::NoReply(node));
                 }
                 _ => {}
