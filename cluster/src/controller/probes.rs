@@ -18,6 +18,7 @@ use crate::vitals::NodeCondition;
 use futures_lite::future::or;
 use futures_util::future::join;
 use raftyard_node::errors::{CallError, NotHandled, Unavailable};
+use raftyard_node::service::{Conflict, Refusal};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -268,9 +269,28 @@ impl Probes {
                 Err(CallError::NoReply(_) | CallError::NotHandled(NotHandled::QueueFull { .. })) => {
                     return Err(Reason::NoReply(node));
                 }
-                _ => {}
+                Err(_) => self.check_handshake(node)?,
+                Ok(_) => {}
             }
         }
         Ok(())
+    }
+
+    /// A peer that rejects this node's connections is running, so it must not count as a peer that leads nothing.
+    fn check_handshake(&self, node: NodeId) -> Result<(), Reason> {
+        if self.addresses.has_vanished(node) {
+            return Ok(());
+        }
+
+        match self.membership.conflicts().remove(&node) {
+            Some(Conflict::RejectedByPeer(Refusal::Unconfirmed)) => Err(Reason::NoReply(node)),
+            // If the catalog's leader accepts this node, the peer is the misplaced node.
+            Some(Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_) | Refusal::Duplicate))
+                if !self.catalog.is_current() =>
+            {
+                self.conflicts.explain_handshake(node).map_or(Ok(()), |reason| Err(Reason::NoMember(reason)))
+            }
+            _ => Ok(()),
+        }
     }
 }

@@ -84,6 +84,23 @@ fn a_removed_node_is_never_ready_and_explains_how_to_empty_it() {
 }
 
 #[test]
+fn a_node_that_reaches_only_another_cluster_is_not_ready() {
+    let simulation = Simulation::default();
+    let (_nodes, stores) = start(&simulation, 3);
+    (1..=3).for_each(|id| simulation.kill(id));
+
+    // One foreign voter of three does not stop a node.
+    let mut other = config(1, "");
+    other.initial_nodes = vec![spec(2)];
+    simulation.erase_disk(2);
+    let stranger = simulation.open(2, &other, &MemoryStore::default());
+    simulation.settled(&stranger, "another cluster", |_| true);
+
+    let misplaced = simulation.open(1, &config(3, "m"), &stores[0]);
+    assert!(stays_unready(&simulation, &misplaced).contains("belongs to"));
+}
+
+#[test]
 fn a_restarted_node_is_ready_only_when_it_has_the_writes_that_it_has_missed() {
     let mut simulation = Simulation::default();
     simulation.applies_one_entry_per_job = true;
