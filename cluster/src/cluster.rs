@@ -65,8 +65,13 @@ pub struct Cluster {
 pub(crate) enum IdSource {
     Settings,
     Stored,
-    /// The node runs under a ticket. The cell receives the node that runs under the real id.
-    Awaited(Arc<OnceLock<Cluster>>),
+    /// The node runs under a ticket.
+    Awaited {
+        /// Receives the node that runs under the real id.
+        successor: Arc<OnceLock<Cluster>>,
+        /// Whether the settings of that node allow `create`.
+        may_create: bool,
+    },
 }
 
 impl Cluster {
@@ -776,13 +781,13 @@ impl Cluster {
     /// Returns the node that runs under the id for which this node has waited, or else this node.
     pub(crate) fn current(&self) -> &Cluster {
         match &self.id_source {
-            IdSource::Awaited(successor) => successor.get().unwrap_or(self),
+            IdSource::Awaited { successor, .. } => successor.get().unwrap_or(self),
             IdSource::Settings | IdSource::Stored => self,
         }
     }
 
     pub(crate) const fn awaits_id(&self) -> bool {
-        matches!(self.id_source, IdSource::Awaited(_))
+        matches!(self.id_source, IdSource::Awaited { .. })
     }
 
     /// This node takes its id first, so that a repeated call can tell an interrupted creation from a lost volume.
@@ -797,6 +802,12 @@ impl Cluster {
         }
 
         if self.current().awaits_id() {
+            if matches!(self.id_source, IdSource::Awaited { may_create: false, .. }) {
+                let problem = "this node takes no part in create; start it with may_bootstrap and no identity";
+                return Err(Rejection::Invalid(problem.to_owned()).into());
+            }
+
+            self.parts.bootstrap.check_create(nodes).await?;
             self.parts.enrollment.take_initial_id(nodes).await?;
         }
 
@@ -808,6 +819,8 @@ impl Cluster {
                 return Err(Problem::new(Cause::NotReady, details).into_unavailable().into());
             }
         }
+
+        self.current().parts.bootstrap.check_create(nodes).await?;
         self.current().parts.enrollment.offer_initial_ids(nodes).await
     }
 

@@ -105,7 +105,7 @@ impl PendingCluster {
     /// Returns the errors of [`Cluster::open`].
     pub fn wait(self) -> Result<Cluster, OpenError> {
         let PendingCluster { running, reopen } = self;
-        let (Some(reopen), IdSource::Awaited(successor)) = (reopen, running.id_source.clone()) else {
+        let (Some(reopen), IdSource::Awaited { successor, .. }) = (reopen, running.id_source.clone()) else {
             return Ok(running);
         };
 
@@ -151,12 +151,13 @@ fn open_waiting(ticket: Ticket, builder: &NodeBuilder, config: &ClusterConfig) -
     remove_waiting_dir(builder)?;
     let builder = builder.clone().with_node(ticket.node()).in_subdirectory(WAITING_DIR);
 
+    let may_create = config.may_create();
     let mut config = config.clone();
     config.adopt_data = false;
     config.partitions.may_bootstrap = false;
 
     let mut cluster = Cluster::open(builder, config, MemoryStore::default())?;
-    cluster.id_source = IdSource::Awaited(Arc::new(OnceLock::new()));
+    cluster.id_source = IdSource::Awaited { successor: Arc::new(OnceLock::new()), may_create };
     Ok(cluster)
 }
 

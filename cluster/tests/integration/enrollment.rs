@@ -164,6 +164,9 @@ fn a_member_that_has_lost_its_volume_never_gets_its_old_id() {
 
     let error = pod.handle.create([0, 1, 2].map(|host| hosts.spec(host))).wait().unwrap_err();
     assert!(error.to_string().contains("already has an id"), "{error}");
+
+    let error = pod.handle.create([hosts.spec(2)]).wait().unwrap_err();
+    assert!(error.to_string().contains("in its setting join"), "{error}");
     pod.expect_unready("has no id");
 
     let reply = run(&nodes[0], &format!("add {address}"));

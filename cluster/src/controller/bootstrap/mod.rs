@@ -182,6 +182,28 @@ impl Bootstrap {
         Ok(identity)
     }
 
+    /// Checks a call of `create` before any node stores an id, which a later rejection could not undo. A node that
+    /// waits for its id has temporary settings, so only its addresses are checked.
+    pub(crate) async fn check_create(&self, nodes: &[NodeSpec]) -> Result<(), Rejection> {
+        let own = self.context.node_id();
+        let names = names_of(nodes);
+        self.resolve_seeds(nodes, &names).await;
+        let unlisted = self.unlisted_seeds(nodes, &names);
+
+        if Ticket::of(own).is_some() {
+            let Some(address) = unlisted.first() else { return Ok(()) };
+            return Err(Rejection::Invalid(format!(
+                "this node has {address} in its setting join, so the new cluster must include the node at that address"
+            )));
+        }
+
+        let state = lock(&self.state);
+        if state.has_cluster() {
+            return Err(Rejection::ClusterExists(own));
+        }
+        state.check_create(nodes, &unlisted).map_err(Rejection::Invalid)
+    }
+
     fn explain_lost_round(&self) -> OperationError {
         if lock(&self.state).has_cluster() {
             return Rejection::ClusterExists(self.context.node_id()).into();
