@@ -38,8 +38,13 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause after a failed `accept`, for example when the process has run out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long a server that stops waits for the requests in the handler.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A running HTTP server, from [`Admin::serve`]. Dropping it closes its port and its connections.
+/// A running HTTP server, from [`Admin::serve`].
+///
+/// Dropping it closes its port, and blocks for up to 15 s until the requests in the handler have their responses.
+/// Drop it before you shut down the node.
 #[must_use = "dropping the server stops it"]
 #[derive(Debug)]
 pub struct Server {
@@ -59,6 +64,7 @@ struct Service {
     admin: Admin,
     cluster: Cluster,
     tls: Option<ServerTls>,
+    /// It is closed when the server stops.
     requests: Semaphore,
 }
 
@@ -105,7 +111,12 @@ impl Admin {
                 let listener = tokio::net::TcpListener::from_std(listener)?;
                 let _ = started.send(());
 
-                futures_lite::future::or(async { stopped.await.unwrap_or_default() }, accept(listener, service)).await;
+                let mut connections = Vec::new();
+                let stop = async { stopped.await.unwrap_or_default() };
+                futures_lite::future::or(stop, accept(listener, &service, &mut connections)).await;
+
+                service.requests.close();
+                let _ = timeout(DRAIN_TIMEOUT, drain(connections)).await;
                 io::Result::Ok(())
             })
         };
@@ -179,9 +190,7 @@ fn server_config(certificate: &[u8], key: &[u8]) -> io::Result<Arc<ServerConfig>
     builder.with_no_client_auth().with_single_cert(chain, key).map(Arc::new).map_err(|error| invalid(&error))
 }
 
-async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
-    let mut connections = Vec::<Connection>::new();
-
+async fn accept(listener: tokio::net::TcpListener, service: &Arc<Service>, connections: &mut Vec<Connection>) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -195,11 +204,24 @@ async fn accept(listener: tokio::net::TcpListener, service: Arc<Service>) {
         }
 
         let is_busy = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(Arc::clone(&service).serve_socket(socket, Arc::clone(&is_busy)));
+        let task = tokio::spawn(Arc::clone(service).serve_socket(socket, Arc::clone(&is_busy)));
         connections.push(Connection { task, is_busy });
 
         // During a burst of connections, a request that has arrived must be served before its connection is evicted.
         tokio::task::yield_now().await;
+    }
+}
+
+/// Closes the idle connections, and waits for the others, each of which closes after its response.
+async fn drain(connections: Vec<Connection>) {
+    let (busy, idle): (Vec<_>, Vec<_>) =
+        connections.into_iter().partition(|connection| connection.is_busy.load(Ordering::Relaxed));
+
+    for connection in idle {
+        connection.task.abort();
+    }
+    for connection in busy {
+        let _ = connection.task.await;
     }
 }
 
@@ -215,7 +237,13 @@ impl Service {
     }
 
     async fn serve_stream(&self, stream: impl AsyncRead + AsyncWrite + Unpin, is_busy: &AtomicBool) {
-        let respond = |request| async move { Ok::<_, Infallible>(encode(self.respond(request, is_busy).await)) };
+        let respond = |request| async move {
+            let mut response = encode(self.respond(request, is_busy).await);
+            if self.requests.is_closed() {
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        };
 
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);

@@ -18,8 +18,12 @@ const PROBE: &str = "GET /livez HTTP/1.1\r\nConnection: close\r\n\r\n";
 
 /// The node has no cluster, so a change waits for as long as the test runs.
 fn start(tls: Option<ServerTls>) -> (TestCluster, Cluster, Server) {
+    start_with_timeout(tls, Duration::from_secs(3600))
+}
+
+fn start_with_timeout(tls: Option<ServerTls>, request_timeout: Duration) -> (TestCluster, Cluster, Server) {
     let mut config = join_config(&[2]);
-    config.partitions.request_timeout = Duration::from_secs(3600);
+    config.partitions.request_timeout = request_timeout;
 
     let network = TestCluster::new(1);
     let node = open(&network, 1, &config, &MemoryStore::default());
@@ -87,6 +91,19 @@ fn oversized_requests_are_rejected_and_a_dropped_server_frees_its_port() {
     let address = server.address();
     drop(server);
     wait_until("a closed port", || TcpStream::connect(address).is_err());
+}
+
+#[test]
+fn a_server_that_stops_responds_to_the_commands_in_flight() {
+    let (_network, _node, server) = start_with_timeout(None, Duration::from_secs(1));
+
+    let mut waiting = connect(&server);
+    waiting.write_all(post("drain 2").replace("Connection: close\r\n", "").as_bytes()).unwrap();
+    // The server has one thread, so the earlier command has reached the handler when this one has its response.
+    assert!(exchange(connect(&server), &post("help")).starts_with("HTTP/1.1 200"));
+
+    drop(server);
+    assert!(exchange(waiting, "").starts_with("HTTP/1.1 "));
 }
 
 #[test]
