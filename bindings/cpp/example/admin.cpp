@@ -1,4 +1,5 @@
-// Serves Raftyard's admin handler over HTTP: the status page, the metrics and all commands of `raftyard partitions`.
+// Serves Raftyard's admin handler over HTTP: the status page, the metrics, the probes /livez and /readyz, and all
+// commands of `raftyard partitions`.
 #include "example.hpp"
 
 #include <httplib.h>

@@ -21,7 +21,7 @@ Usage: rocks-ranges node --id ID --dir DIRECTORY --listen ADDRESS --clients ADDR
   --dir DIRECTORY      The directory for the log and the database
   --listen ADDRESS     The address for other nodes
   --clients ADDRESS    The IPv4 address for clients. Send `help` to it for a list of the requests
-  --admin ADDRESS      The IPv4 address for operators: the status page, the metrics and `raftyard partitions`
+  --admin ADDRESS      The IPv4 address for operators: the page, the metrics, the probes and `raftyard partitions`
   --token-file FILE    The token that operators need for changes. Without it, the admin address changes nothing
   --join ADDRESSES     The addresses of some members of the cluster, separated by commas
   --initial ADDRESSES  Instead of --join: the nodes 1, 2, 3 and so on, which create the cluster without a request

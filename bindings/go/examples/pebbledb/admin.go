@@ -15,7 +15,8 @@ import (
 // How long an operator's connection may take to send a request, or stay idle.
 const adminReadTimeout = 5 * time.Minute
 
-// startAdmin serves the status page, the metrics and all commands of `raftyard partitions`, until the result is closed.
+// startAdmin serves the status page, the metrics, the probes /livez and /readyz, and all commands of
+// `raftyard partitions`, until the result is closed.
 func (n *node) startAdmin(address string) (io.Closer, error) {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {

@@ -74,7 +74,7 @@ func parseFlags(arguments []string) (s settings, err error) {
 	flags.StringVar(&s.Dir, "dir", "", "The directory for the log and the database")
 	flags.StringVar(&s.Listen, "listen", "", "The address for other nodes")
 	flags.StringVar(&s.clients, "clients", "", "The address for clients")
-	flags.StringVar(&s.admin, "admin", "", "The address for the status page, the metrics and raftyard partitions")
+	flags.StringVar(&s.admin, "admin", "", "The address for the status page, the metrics, the probes and raftyard partitions")
 	flags.BoolVar(&s.libraryDefaults, "library-defaults", false, "Use no settings that suit only a small demonstration")
 	flags.BoolVar(&s.exitWithParent, "exit-with-parent", false, "Exit when standard input is closed")
 	flags.Func("initial", "The `addresses` of the initial nodes 1, 2, 3 and so on, with commas", func(list string) error {
