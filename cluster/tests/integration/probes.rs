@@ -3,10 +3,11 @@
 use crate::faulty::FaultyStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, join_config, spec};
-use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::{Admin, HttpRequest};
 use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, NodeCondition, Space};
 use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use std::time::Duration;
 
 const WATCHED_FOR: Duration = Duration::from_secs(3);
@@ -168,6 +169,46 @@ fn a_node_that_has_caught_up_stays_ready_without_a_majority() {
     simulation.kill(3);
     simulation.run_for(WATCHED_FOR);
     assert_eq!(get(&simulation, &nodes[0], "/readyz"), Ok(()));
+}
+
+#[test]
+fn a_slow_node_stays_ready_while_it_falls_behind() {
+    let mut simulation = Simulation::default();
+    simulation.applies_one_entry_per_job = true;
+    let (nodes, _) = simulation.open_all(3, &config(3, ""));
+
+    nodes[2].node().set_draining(true);
+    simulation.settled(&nodes[0], "a cluster", |status| status.partitions[0].leader != Some(NodeId(3)));
+    wait_until_ready(&simulation, &nodes[2]);
+
+    simulation.slow_down_batches(3, Duration::from_millis(75));
+    for _ in 0..400 {
+        simulation.interrupt(nodes[0].propose("a", "x"), Duration::from_millis(25), || ()).unwrap();
+    }
+
+    let status = nodes[0].status().wait_on(&simulation).unwrap();
+    assert_eq!(status.nodes[2].condition, NodeCondition::Slow);
+    assert_eq!(get(&simulation, &nodes[2], "/readyz"), Ok(()));
+}
+
+#[test]
+fn nodes_that_reject_puts_for_lack_of_space_stay_ready() {
+    let simulation = Simulation::default();
+    let stores = [(); 3].map(|()| FaultyStore::default());
+    let nodes: Vec<_> = (1..).zip(&stores).map(|(id, store)| simulation.open(id, &config(3, ""), store)).collect();
+    simulation.settled(&nodes[0], "a cluster", |_| true);
+    nodes.iter().for_each(|node| wait_until_ready(&simulation, node));
+
+    for store in &stores {
+        store.faults().space = Some(Space::new(10 << 30, 500 << 20));
+    }
+    simulation.run_for(WATCHED_FOR);
+
+    for node in &nodes {
+        let error = node.propose("key", "value").wait_on(&simulation).unwrap_err();
+        assert_eq!(error.root_cause(), Cause::DiskFull);
+        assert_eq!(get(&simulation, node, "/readyz"), Ok(()));
+    }
 }
 
 #[test]
