@@ -174,11 +174,13 @@ impl SpaceGuard {
     async fn next_changes(&self) -> Vec<(GroupId, bool)> {
         self.review_due.wait().await;
 
-        // Release 0.1.5 cannot decode the command, and is no member of a partition whose commands are checked.
+        // Release 0.1.5 cannot decode the command, and is no member of a partition whose commands are checked. A flag
+        // that is set proves that too, even if this node lacks the decision for some of the keys, as after a merge.
         let mut records = self.records_to_watch();
         records.retain(|record| {
             self.local.activities().get(record.group()).leads
-                && (self.local.has_checked_commands()
+                && (record.is_full
+                    || self.local.has_checked_commands()
                     || self.local.command_rules().checks_all_of(&record.descriptor.range))
         });
 
