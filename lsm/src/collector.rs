@@ -31,7 +31,7 @@ pub(crate) fn collect(engine: &Engine) -> io::Result<()> {
     let mut result = Ok(());
     let mut has_changed = false;
 
-    let is_low = engine.directory.space().is_ok_and(|space| space.is_low());
+    let is_low = engine.space().is_ok_and(|space| space.is_low());
     let used_per_garbage = if is_low { USED_PER_GARBAGE_WHEN_LOW } else { 1 };
 
     for tree in &trees {

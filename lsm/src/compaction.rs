@@ -8,6 +8,7 @@ use crate::engine::Engine;
 use crate::error::catch_panic;
 use crate::journal::head_bytes;
 use crate::keys::Span;
+use crate::lock;
 use crate::merge::Merge;
 use crate::run::{Piece, Run, Runs};
 use crate::tree::Tree;
@@ -28,10 +29,8 @@ const RUNS_MAX: usize = 10;
 const JOB_TREES_MAX: usize = 1024;
 /// Unless a compaction is urgent, it rests after each mebibyte for as long as that has taken, up to this limit.
 const REST_MAX: Duration = Duration::from_millis(20);
-/// A compaction leaves this share of the disk to the commits and the flushes, within the following limits.
-const SPARED_PER_DISK: u64 = 32;
-const SPARED_BYTES_MIN: u64 = 4 << 20;
-const SPARED_BYTES_MAX: u64 = 64 << 20;
+/// A disk is *cramped* if it has space for fewer tables than this.
+const FREE_TABLES_MIN: u64 = 128;
 
 /// A merge of adjacent runs in a span. The result replaces the oldest of those runs.
 #[derive(Clone)]
@@ -119,6 +118,22 @@ pub(crate) fn compact_if_needed(engine: &Engine) -> io::Result<bool> {
         engine.forest.align(&span);
     }
 
+    // Each job needs space for a second copy of its input, so a cramped disk has one job at a time.
+    let _turn = is_cramped(engine).then(|| lock(&engine.compaction_turn));
+    let has_worked = run_job(engine)?;
+
+    // The other threads release the input only within seconds, in which further jobs would fill the disk.
+    if has_worked && is_cramped(engine) {
+        engine.release_obsolete_tables()?;
+    }
+    Ok(has_worked)
+}
+
+fn is_cramped(engine: &Engine) -> bool {
+    engine.space().is_ok_and(|space| space.free < FREE_TABLES_MIN * engine.folder.table_bytes)
+}
+
+fn run_job(engine: &Engine) -> io::Result<bool> {
     let mut failure = None;
     let mut tasks = choose(engine, &mut failure);
     tasks.sort_unstable_by(|left, right| left.tree.span.start.cmp(&right.tree.span.start));
@@ -283,7 +298,7 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
 
             // A deletion must stay as long as an older run may have its key.
             if (value.is_some() || !is_oldest) && writer.add(key, value)? {
-                check_space(engine)?;
+                engine.check_spare_space()?;
 
                 let is_urgent = engine.budget.is_compaction_urgent();
                 engine.pause(if is_urgent { Duration::ZERO } else { started.elapsed().min(REST_MAX) })?;
@@ -292,13 +307,4 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
         }
     }
     writer.finish()
-}
-
-/// A compaction that took the last free bytes would make commits fail, including the deletions that free space.
-fn check_space(engine: &Engine) -> io::Result<()> {
-    let space = engine.directory.space()?;
-    if space.free >= (space.capacity / SPARED_PER_DISK).clamp(SPARED_BYTES_MIN, SPARED_BYTES_MAX) {
-        return Ok(());
-    }
-    Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little space for a compaction"))
 }

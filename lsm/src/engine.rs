@@ -17,6 +17,7 @@ use crate::reserve::Reserve;
 use crate::table::{Folder, Table};
 use crate::writer::table_bytes_on;
 use crossbeam_queue::ArrayQueue;
+use raftyard_cluster::Space;
 use std::collections::HashSet;
 use std::io;
 use std::path::Path;
@@ -28,12 +29,18 @@ use std::time::{Duration, Instant};
 const UNRESERVED_BYTES_MAX: u64 = 64 << 10;
 /// The cluster asks again for a suspect that has not fitted.
 const SUSPECTS_MAX: usize = 64;
+/// Compactions and incoming snapshots leave this share of the disk to the commits, within the following limits.
+const SPARED_PER_DISK: u64 = 32;
+const SPARED_BYTES_MIN: u64 = 4 << 20;
+const SPARED_BYTES_MAX: u64 = 64 << 20;
 
 pub(crate) struct Engine {
     pub(crate) forest: Forest,
     pub(crate) folder: Arc<Folder>,
     pub(crate) budget: Arc<Budget>,
     pub(crate) compactors: Signal,
+    /// Serializes the compactions while the disk has little space. It is locked before the journal.
+    pub(crate) compaction_turn: Mutex<()>,
     /// The partitions that share a damaged piece with others, and should get their own trees.
     pub(crate) suspects: ArrayQueue<Span>,
     /// Also serializes the syncs. It is locked before anything in the forest.
@@ -83,6 +90,7 @@ impl Engine {
             folder,
             budget,
             compactors: Signal::default(),
+            compaction_turn: Mutex::new(()),
             suspects: ArrayQueue::new(SUSPECTS_MAX),
             journal: Mutex::new(journal),
             reserve: Reserve::new(directory.unnamed_file()?),
@@ -187,6 +195,28 @@ impl Engine {
             }
         }
         None
+    }
+
+    /// Counts the buffers as used space, because their tables will need it.
+    pub(crate) fn space(&self) -> io::Result<Space> {
+        let disk = self.directory.space()?;
+        Ok(Space::new(disk.capacity, disk.free.saturating_sub(self.budget.buffered_bytes())))
+    }
+
+    /// A table that took the last free bytes would make commits fail, including the deletions that free space.
+    pub(crate) fn check_spare_space(&self) -> io::Result<()> {
+        let space = self.space()?;
+        if space.free >= (space.capacity / SPARED_PER_DISK).clamp(SPARED_BYTES_MIN, SPARED_BYTES_MAX) {
+            return Ok(());
+        }
+        Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little space for further tables"))
+    }
+
+    /// Frees the space of the replaced tables now. The store must have been converted.
+    pub(crate) fn release_obsolete_tables(&self) -> io::Result<()> {
+        let synced = self.sync();
+        while self.folder.delete_obsolete() {}
+        synced
     }
 
     pub(crate) fn shrink_reserve(&self) {

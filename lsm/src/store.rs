@@ -200,7 +200,7 @@ impl PartitionStore for LsmStore {
     }
 
     fn space(&self) -> io::Result<Option<Space>> {
-        self.engine.directory.space().map(Some)
+        self.engine.space().map(Some)
     }
 
     fn unit_length(&self, key: &[u8]) -> Option<usize> {

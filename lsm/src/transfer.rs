@@ -109,7 +109,11 @@ impl Sink {
 
         let mut writer = TableWriter::new(&self.engine.folder);
         writer.begin_part(&keys::data_span(&self.range))?;
-        self.pending.drain(..).try_for_each(|(key, value)| writer.add(key, value).map(drop))?;
+        for (key, value) in self.pending.drain(..) {
+            if writer.add(key, value)? {
+                self.engine.check_spare_space()?;
+            }
+        }
 
         self.pending_bytes = 0;
         self.pieces.extend(writer.finish()?.into_iter().flatten());

@@ -30,9 +30,9 @@ const BLOCK_BYTES: usize = 4 << 10;
 const SHORT_KEY_BYTES: usize = 128;
 /// A table goes to the disk in steps of this size. A larger burst would delay the fsyncs of a Raft log.
 const STEP_BYTES: u64 = 1 << 20;
-const TABLES_PER_DISK_MIN: u64 = 128;
+const TABLES_PER_DISK_MIN: u64 = 256;
 
-/// A step of a compaction writes a few tables before it frees any, so a small disk needs small tables.
+/// A step of a compaction writes up to a table per run before it frees any, so a small disk needs small tables.
 pub(crate) fn table_bytes_on(disk: Space) -> u64 {
     (disk.capacity / TABLES_PER_DISK_MIN).clamp(SMALL_TABLE_BYTES, TABLE_BYTES)
 }
