@@ -5,7 +5,7 @@
 
 use crate::contents::scan_runs;
 use crate::engine::Engine;
-use crate::error::catch_panic;
+use crate::error::{catch_panic, is_no_space};
 use crate::journal::head_bytes;
 use crate::keys::Span;
 use crate::lock;
@@ -56,6 +56,11 @@ impl Default for Progress {
 }
 
 impl Progress {
+    /// Nothing is planned or requested.
+    pub(crate) const fn idle() -> Progress {
+        Progress { plans: Vec::new(), needs_review: false, needs_full_merge: false }
+    }
+
     pub(crate) const fn request(&mut self, is_full: bool) {
         self.needs_review = true;
         self.needs_full_merge |= is_full;
@@ -145,6 +150,11 @@ fn run_job(engine: &Engine) -> io::Result<bool> {
                 engine.budget.note_unsynced(head_bytes(&tree.span, &runs));
                 tree.end_compaction(Some((step.whole, [step.moved, written].concat())), Some(plans));
             }
+        }
+        // The same step would fail again, and would keep the merges that free space from starting.
+        Err(error) if is_no_space(&error) => {
+            tracing::warn!(%error, "postponing a compaction of the store");
+            tasks.iter().for_each(|task| task.tree.abandon_compaction());
         }
         Err(error) => {
             tasks.iter().for_each(|task| task.tree.end_compaction(None, None));

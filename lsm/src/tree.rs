@@ -244,6 +244,15 @@ impl Tree {
         });
     }
 
+    /// Ends a step that lacks space, and forgets all plans. The next flush or the collector requests new work.
+    pub(crate) fn abandon_compaction(&self) {
+        let mut state = lock(&self.state);
+
+        state.compaction_holes = None;
+        state.progress = Progress::idle();
+        state.may_have_garbage = true;
+    }
+
     /// Makes a compaction look at the tree, and merge all its runs if `is_full`.
     pub(crate) fn request_compaction(&self, is_full: bool) {
         lock(&self.state).progress.request(is_full);

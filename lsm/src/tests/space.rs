@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::collector::SMALL_PIECES_MAX;
+use crate::compaction::compact_if_needed;
 use crate::run::Run;
 use raftyard_testkit::wait_until;
 
@@ -27,6 +28,44 @@ fn an_idle_store_frees_the_space_of_each_kind_of_deletion() {
         wait_until("the space is free", || table_bytes(&directory) < 140 * VALUE_BYTES);
         assert!(contents(&store).unwrap() == numbered(0..50));
     }
+}
+
+#[test]
+fn a_compaction_that_lacks_space_does_not_keep_deletions_from_freeing_space() {
+    // Without background threads, this test runs each step.
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Engine::open(directory.path(), &LsmConfig::default()).unwrap();
+    let everything = KeyRange::default();
+    let commit = |command: &dyn Fn(&mut Transaction<'_>)| {
+        let mut changes = Changes::default();
+        let moment = engine.forest.partition(&data_span(&everything));
+        let view = View::new(&moment, &mut changes, &everything, Rules::Command);
+
+        command(&mut Transaction { view, log: &mut CommandLog::default(), is_full: false });
+        engine.commit(changes).unwrap();
+    };
+
+    for first in 0..4 {
+        let numbers = || (first..400).step_by(4);
+        commit(&|transaction| numbers().for_each(|number| transaction.put(key(number), value(number)).unwrap()));
+        flush_all(&engine).unwrap();
+    }
+    assert!(compact_if_needed(&engine).unwrap());
+
+    // The second step of the merge fails.
+    fail_writes(&engine, Some(io::ErrorKind::StorageFull));
+    drop(compact_if_needed(&engine));
+    fail_writes(&engine, None);
+
+    commit(&|transaction| (0..400).for_each(|number| transaction.delete(key(number)).unwrap()));
+    crate::collector::collect(&engine).unwrap();
+
+    fail_writes(&engine, Some(io::ErrorKind::StorageFull));
+    while compact_if_needed(&engine).unwrap() {}
+    fail_writes(&engine, None);
+
+    engine.release_obsolete_tables().unwrap();
+    assert!(table_files(&directory).is_empty());
 }
 
 #[test]
