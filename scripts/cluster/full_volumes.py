@@ -18,7 +18,6 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable
 from pathlib import Path
 
 from checked_load import FILLERS, VALUE_BYTES, Values, run_threads
@@ -26,6 +25,7 @@ from example_nodes import TARGET, Connection, Failure, Node, is_ok, wait_until
 
 FIRST_NODES = 3
 ADDED_NODES = 2
+READERS = 3
 RECOVERY_MAX_SECONDS = 600
 # The stores count as full when they have rejected all writes for this long, because a log or a compaction may still
 # give space back.
@@ -54,9 +54,10 @@ class Run:
         self.free_bytes_min = args.mib << 20
 
     def run(self) -> None:
-        for _ in range(FIRST_NODES):
-            self.start_node()
-        self.insist("create " + " ".join(f"{node.id} {node.address}" for node in self.nodes))
+        first = [self.prepare_node() for _ in range(FIRST_NODES)]
+        for node in first:
+            node.start("--initial", ",".join(own.address for own in first), "--library-defaults")
+        self.insist("put first 1")
 
         self.fill()
         self.delete(sorted(self.stored)[::2])
@@ -64,14 +65,16 @@ class Run:
 
         self.fill()
         for _ in range(ADDED_NODES):
-            node = self.start_node()
+            node = self.prepare_node()
+            node.start("--join", first[0].address, "--library-defaults")
             self.insist(f"add {node.id} {node.address}")
         self.wait_for_writes(f"adding {ADDED_NODES} nodes")
 
-        self.check(self.stored | self.absent)
+        self.check_nodes()
+        self.check(sorted(self.stored | self.absent))
         print(f"{len(self.stored)} values are intact, and {len(self.absent)} rejected or deleted keys are absent")
 
-    def start_node(self) -> Node:
+    def prepare_node(self) -> Node:
         node_id = len(self.nodes) + 1
         volume = self.directory / f"volume-{node_id}"
         self.mount(volume)
@@ -79,7 +82,6 @@ class Run:
         node = Node(self.args.program, node_id, volume / "node", self.cleanup)
         node.output = self.directory / f"{node_id}.txt"
         self.nodes.append(node)
-        node.start("--join", self.nodes[0].address, "--library-defaults")
         return node
 
     def mount(self, volume: Path) -> None:
@@ -122,6 +124,7 @@ class Run:
                     self.stored.add(number)
                     accepted_at = time.monotonic()
                     continue
+                self.nodes[thread % len(self.nodes)].check_running()
                 if reply.startswith("error"):
                     self.absent.add(number)
                 if REJECTION in reply and waited > FULL_SECONDS:
@@ -136,9 +139,16 @@ class Run:
             f"no volume has had less than {self.free_bytes_min >> 20} MiB free"
         )
 
-        if failed := [node.id for node in self.nodes if "No space left" in node.log()]:
-            raise Failure(f"the volumes of the nodes {failed} have run out of space")
+        self.check_nodes()
         self.check(sorted(self.stored)[-PROBES:])
+
+    def check_nodes(self) -> None:
+        for node in self.nodes:
+            node.check_running()
+
+        # Go writes this message in lower case.
+        if failed := [node.id for node in self.nodes if "no space left" in node.log().lower()]:
+            raise Failure(f"the volumes of the nodes {failed} have run out of space")
 
     def note_free_space(self) -> None:
         free = [shutil.disk_usage(node.directory).free for node in self.nodes]
@@ -168,13 +178,15 @@ class Run:
         wait_until(accepts_writes, describe, RECOVERY_MAX_SECONDS)
         print(f"the writes resume {time.monotonic() - started:.0f} s after {remedy}")
 
-    def check(self, numbers: Iterable[int]) -> None:
-        connection = self.connect(0)
+    def check(self, numbers: list[int]) -> None:
+        def work(thread: int) -> None:
+            connection = self.connect(thread)
+            for number in numbers[thread::READERS]:
+                expected = f"ok {self.value_of(number)}" if number in self.stored else ABSENT
+                if (reply := connection.send(f"get {key_of(number)}")) != expected:
+                    raise Failure(f"a read of {key_of(number)} returns: {reply[:200]}")
 
-        for number in numbers:
-            expected = f"ok {self.value_of(number)}" if number in self.stored else ABSENT
-            if (reply := connection.send(f"get {key_of(number)}")) != expected:
-                raise Failure(f"a read of {key_of(number)} returns: {reply[:200]}")
+        run_threads(READERS, work)
 
 
 def main() -> int:
