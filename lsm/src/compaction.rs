@@ -11,6 +11,7 @@ use crate::keys::Span;
 use crate::lock;
 use crate::merge::Merge;
 use crate::run::{Piece, Run, Runs};
+use crate::table::Caching;
 use crate::tree::Tree;
 use crate::writer::{SMALL_TABLE_BYTES, TableWriter};
 use lsm_tree::Slice;
@@ -300,7 +301,7 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
 
     for Task { tree, runs, step, .. } in tasks {
         let is_oldest = step.whole.runs.start == 0;
-        let layers = scan_runs(runs, step.whole.runs.clone(), &step.merged, Direction::Forward);
+        let layers = scan_runs(runs, step.whole.runs.clone(), &step.merged, Direction::Forward, Caching::None);
         writer.begin_part(&tree.span)?;
 
         for entry in Merge::new(layers, Direction::Forward) {

@@ -7,11 +7,11 @@ use crate::engine::Engine;
 use raftyard_node::service::{release_free_memory, resident_memory};
 use std::time::{Duration, Instant};
 
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(100);
 /// A release locks the allocator's arenas one by one, so the thread rests for this many times as long afterwards.
 const REST_FACTOR: u32 = 20;
 
-/// Releases the free memory whenever the process has grown by a quarter of the buffers' limit while the store is busy.
+/// Releases the free memory whenever the process has grown by an eighth of the buffers' limit while the store is busy.
 pub(crate) fn release_after_growth(engine: &Engine) {
     let mut lowest = resident_memory().unwrap_or(u64::MAX);
     let mut commits = 0;
@@ -24,7 +24,7 @@ pub(crate) fn release_after_growth(engine: &Engine) {
         if is_busy && let Some(resident) = resident_memory() {
             lowest = lowest.min(resident);
 
-            if resident - lowest > engine.budget.buffer_bytes_max() / 4 {
+            if resident - lowest > engine.budget.buffer_bytes_max() / 8 {
                 release_free_memory();
                 lowest = resident_memory().unwrap_or(resident);
             }
