@@ -5,7 +5,7 @@ use super::client::CatalogClient;
 use super::importer::Importer;
 use super::integrity::{Auditor, Verifier, trails};
 use super::leader::{CatalogLeader, Contact};
-use super::messages::{Briefing, Message, Presence};
+use super::messages::{Briefing, Confirmation, Message, Presence};
 use super::recovering::Participant;
 use super::space::SpaceGuard;
 use super::survey::NodeReporter;
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use futures_util::future::join4;
 use futures_util::stream;
 use raftyard_node::calls::Call;
-use raftyard_node::{Node, NodeId};
+use raftyard_node::{GroupId, Node, NodeId, ReadMode};
 use std::sync::Arc;
 
 /// Maximum number of calls that are served concurrently.
@@ -136,6 +136,9 @@ impl CallServer {
         }
 
         match message {
+            Message::Confirm(attempt, Confirmation::Prepared) if self.is_behind_in(attempt.source).await => {
+                call.reply(encode(&false))
+            }
             Message::Confirm(attempt, stage) => {
                 call.reply(encode(&merging::confirm(&self.local, &self.storage, attempt, stage).await))
             }
@@ -170,6 +173,12 @@ impl CallServer {
                 }
             }
         }
+    }
+
+    /// Whether this node has a backlog in `group` that it does not work off in time. A merge must not freeze such a
+    /// group, because its writers would wait for this node.
+    async fn is_behind_in(&self, group: GroupId) -> bool {
+        self.network.reach().is_behind() && self.node.group(group).read_barrier(ReadMode::Follower).await.is_err()
     }
 }
 

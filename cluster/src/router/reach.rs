@@ -61,7 +61,7 @@ impl Reach {
     }
 
     /// Whether a query would have to wait for this node's store to apply a backlog. The leader then serves it sooner.
-    pub(super) fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Relaxed)
     }
 

@@ -65,6 +65,10 @@ impl Fixture {
 
     /// Writes through a node. Returns each write's latency, or `Duration::MAX` if it has failed.
     fn write(&self, node: NodeId, seconds: u32) -> Vec<Duration> {
+        self.writes(node, seconds).wait_on(&self.simulation)
+    }
+
+    async fn writes(&self, node: NodeId, seconds: u32) -> Vec<Duration> {
         let write = async |number: u32| {
             self.simulation.sleep(INTERVAL * number).await;
 
@@ -74,7 +78,7 @@ impl Fixture {
         };
 
         let count = Duration::from_secs(seconds.into()).div_duration_f64(INTERVAL) as u32;
-        (0..count).map(write).collect::<FuturesUnordered<_>>().collect().wait_on(&self.simulation)
+        (0..count).map(write).collect::<FuturesUnordered<_>>().collect().await
     }
 
     /// Makes the store of the first partition's leader slow. Returns that node.
@@ -118,6 +122,22 @@ fn a_slow_node_hands_over_its_leaders_and_falls_behind() {
     let fixture = Fixture::start(Simulation::default(), 3, "bcdef");
     let slow = fixture.check_pace_with_slow_leader();
     fixture.check_recovery(slow);
+}
+
+#[test]
+fn a_merge_does_not_freeze_a_source_in_which_a_node_is_far_behind() {
+    let mut fixture = Fixture::start(Simulation::default(), 3, "b");
+    fixture.keys = vec![b'b'];
+    let partitions = fixture.status().partitions;
+    let leader = partitions[1].leader.unwrap();
+
+    fixture.set_command_time(NodeId(leader.0 % 3 + 1), SLOW);
+    fixture.write(leader, 15);
+
+    let merge = fixture.node(leader).merge(&partitions[0].descriptor, &partitions[1].descriptor);
+    let (latencies, merged) = join(fixture.writes(leader, 6), merge).wait_on(&fixture.simulation);
+    assert!(merged.is_err());
+    assert!(latencies.iter().all(|latency| *latency < PROMPT), "{:?}", latencies.iter().max());
 }
 
 /// Admission control keeps the queue of this store short, so the store never falls behind while it leads.
