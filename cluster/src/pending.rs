@@ -46,8 +46,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct PendingCluster {
     running: Cluster,
     /// Opens the node under the id that it has received. This is `None` if `running` already has its id.
-    reopen: Option<Box<dyn FnOnce(NodeId) -> Result<Cluster, OpenError> + Send>>,
+    reopen: Option<Reopen>,
 }
+
+type Reopen = Box<dyn FnOnce(NodeId) -> Result<Cluster, OpenError> + Send>;
 
 impl PendingCluster {
     /// Starts a node, and does not wait for an id. Pass a builder with the id 0. With any other id, this has the effect

@@ -59,7 +59,7 @@ pub struct Node {
 
 enum Running {
     Groups(raftyard_node::Node),
-    Cluster(Cluster),
+    Cluster(Box<Cluster>),
 }
 
 /// Starts a node of a cluster that places, routes, splits and merges its partitions automatically. Set the option
@@ -83,7 +83,8 @@ pub unsafe extern "C" fn raftyard_open_cluster(
         if options.has_group_options {
             return Err(Error::option("a cluster manages its groups; remove the options of groups"));
         }
-        Ok(Running::Cluster(Cluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?))
+        let cluster = Cluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?;
+        Ok(Running::Cluster(Box::new(cluster)))
     };
     // SAFETY: the caller passes null or a table.
     unsafe { open(options, callbacks, state, node, start) }

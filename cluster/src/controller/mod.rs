@@ -80,7 +80,7 @@ use conflicts::Conflicts;
 use enrollment::Enrollment;
 use faults::ReplicaFaults;
 use follower::{CatalogFollower, MetadataWriter};
-use futures_util::future::{OptionFuture, join, join3, join5};
+use futures_util::future::{OptionFuture, join, join3, join4, join5};
 use groups::{GroupLeader, Placing, Replicas, Reporting};
 use integrity::{Auditor, Investigator, Verifier, trails};
 use leader::{CatalogLeader, PollServer};

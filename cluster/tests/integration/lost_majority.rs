@@ -266,7 +266,7 @@ fn a_recovery_finishes_while_other_partitions_split_and_merge() {
 
     // Only the partition of "a" has no replica on a lost node, so only its children can merge.
     let firsts = b'A'..=b'L';
-    for first in firsts.clone().chain([b'M']) {
+    for first in firsts.clone().chain(*b"M") {
         nodes[0].split(&nodes[0].route(&[first]).unwrap(), vec![first]).wait_on(simulation).unwrap();
     }
     nodes[0].pause_balancing(true).wait_on(simulation).unwrap();

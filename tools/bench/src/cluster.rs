@@ -47,7 +47,7 @@ pub(super) struct Cluster {
 enum Host {
     Groups(Node),
     #[cfg(feature = "cluster")]
-    Partitions(raftyard_cluster::Cluster),
+    Partitions(Box<raftyard_cluster::Cluster>),
 }
 
 impl Host {
@@ -359,7 +359,7 @@ fn open_partitions(
     store: impl raftyard_cluster::PartitionStore,
 ) -> Result<Host, OpenError> {
     let config = partitions::config(args, builder.config());
-    raftyard_cluster::Cluster::open(builder, config, store).map(Host::Partitions)
+    raftyard_cluster::Cluster::open(builder, config, store).map(Box::new).map(Host::Partitions)
 }
 
 #[cfg(test)]
