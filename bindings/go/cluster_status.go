@@ -41,6 +41,8 @@ type ClusterStatus struct {
 	// Node has reported this status at Time.
 	Node uint64
 	Time time.Time
+	// Partial reports that Partitions has only those of the reporting node, which has restarted without the catalog.
+	Partial bool
 }
 
 // SharedSettings has the settings that are in effect on all nodes. docs/configuration.md describes them.
@@ -95,6 +97,8 @@ type NodeStatus struct {
 	Replicas, Leaders int
 	// Bytes is the size of the replicas, and Load is the number of the leaders' commands and queries per second.
 	Bytes, Load uint64
+	// HasUnmeasuredReplica reports that the size of the node's replicas is incomplete.
+	HasUnmeasuredReplica bool
 }
 
 // A NodeCondition is a node's health. Later releases may add conditions.
@@ -207,6 +211,7 @@ func goClusterStatus(c *C.raftyard_cluster_info) ClusterStatus {
 		Replicas:           int(c.replicas),
 		Nodes:              goList(c.nodes, c.node_count, goNodeStatus),
 		Partitions:         goList(c.partitions, c.partition_count, goPartitionStatus),
+		Partial:            bool(c.is_partial),
 		Settled:            bool(c.is_settled),
 		Restoring:          bool(c.is_restoring),
 		BalancingPaused:    bool(c.is_balancing_paused),

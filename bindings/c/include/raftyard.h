@@ -497,6 +497,8 @@ typedef struct raftyard_node_info {
     // The number of partitions that the node leads, and their commands and queries per second.
     size_t leaders;
     uint64_t load;
+    // Whether the size of the node's replicas is incomplete, because some replica has not been measured.
+    bool has_unmeasured_replica;
 } raftyard_node_info;
 
 // A replica that serves no read, snapshot, backup or response, because its data may be wrong. This struct can grow.
@@ -680,6 +682,8 @@ typedef struct raftyard_cluster_info {
     uint64_t node;
     // When this status was created, as a Unix time in microseconds.
     uint64_t time_us;
+    // Whether `partitions` has only the partitions of the reporting node, which has restarted without the catalog.
+    bool is_partial;
 } raftyard_cluster_info;
 
 // The result of comparing the checksums of replicas. They are all equal if both lists of nodes are empty. This struct

@@ -94,6 +94,8 @@ pub struct ClusterStatus {
     node: u64,
     /// When this status was created, as a Unix time in microseconds.
     time_us: u64,
+    /// Whether `partitions` has only the partitions of the reporting node, which has restarted without the catalog.
+    is_partial: bool,
 }
 
 /// The shared settings that are in effect. docs/configuration.md describes them. This struct can grow.
@@ -163,6 +165,8 @@ pub struct NodeStatus {
     /// The number of partitions that the node leads, and their commands and queries per second.
     leaders: usize,
     load: u64,
+    /// Whether the size of the node's replicas is incomplete, because some replica has not been measured.
+    has_unmeasured_replica: bool,
 }
 
 /// The state of a partition. This struct can grow.
@@ -276,6 +280,7 @@ impl ClusterStatus {
             event_count,
             node: status.node.0,
             time_us: unix_microseconds(status.time),
+            is_partial: status.is_partial,
         })
     }
 }
@@ -336,6 +341,7 @@ impl NodeStatus {
             bytes: node.usage.bytes,
             leaders: node.leaders,
             load: node.usage.load,
+            has_unmeasured_replica: node.has_unmeasured_replica,
         }
     }
 }
