@@ -65,8 +65,13 @@ impl OutLink {
         used + needed <= window
     }
 
-    /// Like [`fits_window`](OutLink::fits_window), but also considers the space for light groups.
+    /// Like [`fits_window`](OutLink::fits_window), but also considers how much the group has sent.
     fn fits_window_for(&self, group: GroupId, bytes: usize, in_flight_bytes: usize) -> bool {
+        // Quick acknowledgements keep a group's appends small, so it could bypass the waiting groups permanently.
+        if !self.paused.is_empty() && self.usage.is_heavy(group) {
+            return false;
+        }
+
         let (window, used) = (self.window.bytes(), self.window.in_flight(self.position()));
         let excess = self.usage.part_of(window / LIGHT_EXCESS_SHARE, group);
         self.fits_window(bytes, in_flight_bytes)

@@ -8,6 +8,8 @@ use rustc_hash::FxHashMap;
 
 /// The counts are halved after this many heartbeat intervals. A busy group may wait for about as long between two appends.
 const HALVING_INTERVALS: u8 = 10;
+/// A *heavy* group has sent more than this many times as much as the average group.
+const HEAVY_FACTOR: u64 = 2;
 
 /// The recent users of the link to one core. It has at most one item for each group that the core has recently led.
 #[derive(Debug, Default)]
@@ -30,6 +32,10 @@ impl Usage {
         let Some(average) = self.total_bytes.checked_div(self.bytes.len() as u64) else { return 0 };
         let unused = average.saturating_sub(self.bytes.get(&group).copied().unwrap_or(0));
         (u128::from(unused) * reserve as u128 / u128::from(average.max(1))) as usize
+    }
+
+    pub(super) fn is_heavy(&self, group: GroupId) -> bool {
+        self.bytes.get(&group).is_some_and(|bytes| bytes * self.bytes.len() as u64 > HEAVY_FACTOR * self.total_bytes)
     }
 
     pub(super) fn end_interval(&mut self) {
