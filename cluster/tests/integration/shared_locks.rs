@@ -62,6 +62,7 @@ const UNCOUNTED: &[(&str, &[&str])] = &[
         "flume",
         &[
             "runtime::call::inbox",
+            "cluster::admin::server",
             "cluster::backup*",
             "cluster::conformance*",
             "cluster::context",

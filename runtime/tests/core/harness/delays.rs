@@ -68,7 +68,8 @@ impl Delays {
     /// Queues a buffer if its route is delayed or earlier buffers of its connection are still queued. Returns whether it did.
     pub(super) fn intercept(&mut self, from: CoreAddr, to: CoreAddr, link: LinkId, bytes: &[u8]) -> bool {
         let mut traffic = Traffic::Messages;
-        if contains_frame(bytes, FrameKind::Heartbeats) {
+        let is_their_keepalive = contains_frame(bytes, FrameKind::Keepalive) && self.carries_heartbeats((to, link));
+        if contains_frame(bytes, FrameKind::Heartbeats) || is_their_keepalive {
             traffic = Traffic::Heartbeats;
             self.heartbeat_endpoints.insert((to, link));
         }

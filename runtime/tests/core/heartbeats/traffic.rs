@@ -21,7 +21,7 @@ fn an_idle_node_sends_one_frame_per_heartbeat() {
     // Each connection also has one keepalive per second in each direction.
     let sent = cluster.network.buffers_sent.iter().filter(|(_, frames)| **frames != 1);
     let senders: Vec<_> = sent.map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
-    assert_eq!(senders, [(1, 0, 50), (2, 0, 50)], "one second has fifty heartbeats of 20 ms");
+    assert_eq!(senders, [(1, 0, 51), (2, 0, 51)], "one second has fifty heartbeats of 20 ms, and one keepalive");
 }
 
 #[test]
