@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 pub(super) const LONG_JOBS_MAX: usize = 64;
 /// The pools of a node divide that limit, but each pool may run this many long jobs.
 const LONG_JOBS_MIN: usize = 8;
-/// No thread exits for this long after the pool has grown.
+/// No thread exits for this long after the pool has last needed all of its threads.
 const SURPLUS_KEPT_FOR: Duration = Duration::from_secs(5);
 
 pub(super) struct Capacity {
@@ -16,7 +16,7 @@ pub(super) struct Capacity {
     threads: usize,
     long_jobs: usize,
     long_jobs_max: usize,
-    grown_at: Instant,
+    needed_at: Instant,
     /// The number of the watcher's current interval.
     interval: u64,
     /// The running jobs that have started in the current interval.
@@ -32,7 +32,7 @@ impl Capacity {
             threads,
             long_jobs: 0,
             long_jobs_max: LONG_JOBS_MAX,
-            grown_at: now,
+            needed_at: now,
             interval: 0,
             recent_jobs: 0,
             older_jobs: 0,
@@ -50,11 +50,16 @@ impl Capacity {
     /// Returns the number of the thread that the caller must start, if the pool needs another thread.
     pub(super) const fn start_long_job(&mut self, now: Instant) -> Option<usize> {
         self.long_jobs += 1;
-        if self.threads >= self.wanted + self.long_jobs {
+        let needed = self.wanted + self.long_jobs;
+
+        // Regular long jobs would otherwise replace a thread every few seconds, each time with another allocator arena.
+        if self.threads <= needed {
+            self.needed_at = now;
+        }
+        if self.threads >= needed {
             return None;
         }
 
-        self.grown_at = now;
         self.threads += 1;
         Some(self.threads - 1)
     }
@@ -89,7 +94,7 @@ impl Capacity {
         self.threads = needed.min(before + waiting).min(threads_max).max(before);
 
         if self.threads > before {
-            self.grown_at = now;
+            self.needed_at = now;
         }
         before..self.threads
     }
@@ -97,7 +102,7 @@ impl Capacity {
     /// Whether an idle thread should exit.
     pub(super) fn has_surplus(&self, now: Instant) -> bool {
         self.threads > self.wanted + self.long_jobs + self.older_jobs
-            && now.duration_since(self.grown_at) >= SURPLUS_KEPT_FOR
+            && now.duration_since(self.needed_at) >= SURPLUS_KEPT_FOR
     }
 
     /// Notes that threads have exited, or could not be started.
@@ -123,6 +128,19 @@ mod tests {
 
         jobs.into_iter().for_each(|job| capacity.end_job(job));
         assert!(capacity.has_surplus(now + SURPLUS_KEPT_FOR));
+    }
+
+    #[test]
+    fn regular_long_jobs_keep_their_thread() {
+        let mut now = Instant::now();
+        let mut capacity = Capacity::new(2, now);
+
+        for _ in 0..4 {
+            capacity.start_long_job(now);
+            capacity.end_long_job();
+            now += SURPLUS_KEPT_FOR / 2;
+            assert!(!capacity.has_surplus(now));
+        }
     }
 
     #[test]
