@@ -26,6 +26,8 @@ use std::time::Duration;
 /// The next measurement comes before writes of this speed can reach the reserve.
 const BYTES_PER_MILLISECOND_MAX: u64 = 1 << 20;
 const MEASUREMENTS_PER_POLL_MAX: u32 = 10;
+/// A full partition waits this many poll intervals for its last stores, after a majority has regained its space.
+const GRACE_POLLS: u32 = 80;
 /// Maximum number of calls in flight, and of commands in flight.
 const CONCURRENCY: usize = 1024;
 
@@ -94,7 +96,7 @@ impl SpaceGuard {
     }
 
     fn note_fill(&self, node: NodeId, fill: Fill) {
-        if lock(&self.state).fills.set(node, fill) {
+        if lock(&self.state).fills.set(node, fill, self.context.now()) {
             self.review_due.notify();
         }
     }
@@ -184,9 +186,10 @@ impl SpaceGuard {
                     || self.local.command_rules().checks_all_of(&record.descriptor.range))
         });
 
+        let grace_start = self.context.now().saturating_sub(self.context.poll_interval() * GRACE_POLLS);
         let State { fills, changing, .. } = &mut *lock(&self.state);
         records.retain(|record| {
-            fills.is_partition_full(&record.members.configuration, record.is_full) != record.is_full
+            fills.is_partition_full(&record.members.configuration, record.is_full, grace_start) != record.is_full
                 && changing.insert(record.group())
         });
         records.iter().map(|record| (record.group(), !record.is_full)).collect()
