@@ -309,7 +309,7 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
 
             // A deletion must stay as long as an older run may have its key.
             if (value.is_some() || !is_oldest) && writer.add(key, value)? {
-                engine.check_spare_space()?;
+                engine.check_space_for_compaction()?;
 
                 let is_urgent = engine.budget.is_compaction_urgent();
                 engine.pause(if is_urgent { Duration::ZERO } else { started.elapsed().min(REST_MAX) })?;

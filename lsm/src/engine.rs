@@ -27,9 +27,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum size of a commit that is accepted on a full disk, if it deletes a span and so frees space.
 const UNRESERVED_BYTES_MAX: u64 = 64 << 10;
+/// Compactions leave one part in this many of that share to the deletions.
+const DELETION_PARTS: u64 = 3;
 /// The cluster asks again for a suspect that has not fitted.
 const SUSPECTS_MAX: usize = 64;
-/// Compactions and incoming snapshots leave this share of the disk to the commits, within the following limits.
+/// Puts and incoming snapshots leave this share of the disk to the work that frees space, within the following limits.
 const SPARED_PER_DISK: u64 = 32;
 const SPARED_BYTES_MIN: u64 = 4 << 20;
 const SPARED_BYTES_MAX: u64 = 64 << 20;
@@ -50,6 +52,8 @@ pub(crate) struct Engine {
     is_converted: AtomicBool,
     is_conversion_allowed: AtomicBool,
     is_stopping: AtomicBool,
+    /// Whether the last sync has found too little space for puts.
+    lacks_space: AtomicBool,
     /// This field is last, so that the directory stays locked until all files are closed.
     pub(crate) directory: Directory,
 }
@@ -97,6 +101,7 @@ impl Engine {
             is_converted: AtomicBool::new(format == Some(Format::Current)),
             is_conversion_allowed: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
+            lacks_space: AtomicBool::new(false),
             directory,
         };
 
@@ -112,6 +117,10 @@ impl Engine {
     pub(crate) fn commit(&self, changes: Changes) -> io::Result<()> {
         let bytes = changes.bytes();
         self.budget.sync_failure.check()?;
+
+        if self.lacks_space.load(Ordering::Relaxed) && changes.writes.has_puts() {
+            self.check_space_for_data()?;
+        }
 
         // The cluster probes the store with a record, and must not mistake pressure for a slow disk.
         if !changes.writes.is_empty() {
@@ -200,16 +209,27 @@ impl Engine {
     /// Counts the buffers as used space, because their tables will need it.
     pub(crate) fn space(&self) -> io::Result<Space> {
         let disk = self.directory.space()?;
+        #[cfg(test)]
+        let disk = Space::new(disk.capacity, lock(&self.folder.injected_free_bytes).unwrap_or(disk.free));
+
         Ok(Space::new(disk.capacity, disk.free.saturating_sub(self.budget.buffered_bytes())))
     }
 
-    /// A table that took the last free bytes would make commits fail, including the deletions that free space.
-    pub(crate) fn check_spare_space(&self) -> io::Result<()> {
+    /// Data that took the last free bytes would keep the store from ever freeing space.
+    pub(crate) fn check_space_for_data(&self) -> io::Result<()> {
+        self.check_spared_space(1, "the disk has too little space for further data")
+    }
+
+    /// A compaction that took the last free bytes would make the commits of deletions fail.
+    pub(crate) fn check_space_for_compaction(&self) -> io::Result<()> {
+        self.check_spared_space(DELETION_PARTS, "the disk has too little space for a compaction")
+    }
+
+    fn check_spared_space(&self, parts: u64, problem: &str) -> io::Result<()> {
         let space = self.space()?;
-        if space.free >= (space.capacity / SPARED_PER_DISK).clamp(SPARED_BYTES_MIN, SPARED_BYTES_MAX) {
-            return Ok(());
-        }
-        Err(io::Error::new(io::ErrorKind::StorageFull, "the disk has too little space for further tables"))
+        let spared = (space.capacity / SPARED_PER_DISK).clamp(SPARED_BYTES_MIN, SPARED_BYTES_MAX);
+
+        if space.free >= spared / parts { Ok(()) } else { Err(io::Error::new(io::ErrorKind::StorageFull, problem)) }
     }
 
     /// Frees the space of the replaced tables now. The store must have been converted.
@@ -256,6 +276,7 @@ impl Engine {
         }
 
         self.budget.sync_failure.set(&result);
+        self.lacks_space.store(self.check_space_for_data().is_err(), Ordering::Relaxed);
         result
     }
 

@@ -50,6 +50,8 @@ pub(crate) struct Folder {
     /// Makes the completion of each table fail.
     #[cfg(test)]
     pub(crate) injected_error: std::sync::Mutex<Option<io::ErrorKind>>,
+    #[cfg(test)]
+    pub(crate) injected_free_bytes: std::sync::Mutex<Option<u64>>,
 }
 
 impl Folder {
@@ -70,6 +72,8 @@ impl Folder {
             damaged_pieces: AtomicUsize::new(0),
             #[cfg(test)]
             injected_error: Default::default(),
+            #[cfg(test)]
+            injected_free_bytes: Default::default(),
         };
 
         folder.list()?.into_iter().for_each(|id| folder.reserve(id));

@@ -111,7 +111,7 @@ impl Sink {
         writer.begin_part(&keys::data_span(&self.range))?;
         for (key, value) in self.pending.drain(..) {
             if writer.add(key, value)? {
-                self.engine.check_spare_space()?;
+                self.engine.check_space_for_data()?;
             }
         }
 

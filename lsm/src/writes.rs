@@ -57,6 +57,10 @@ impl Writes {
         self.operations.is_empty()
     }
 
+    pub(crate) fn has_puts(&self) -> bool {
+        self.operations.iter().any(|operation| matches!(operation.effect, Effect::PutInline { .. } | Effect::Put(_)))
+    }
+
     /// Returns an upper bound for the size of the writes in the journal.
     pub(crate) fn journal_bytes(&self) -> u64 {
         let apart = |operation: &Operation| match &operation.effect {

@@ -139,6 +139,26 @@ fn a_sync_waits_for_space_and_a_failed_flush_leaves_no_table() {
 }
 
 #[test]
+fn puts_leave_the_last_space_to_deletions() {
+    let (_directory, store) = new_store();
+    put(&store, 0..2);
+    let try_put = || {
+        let mut batch = store.begin()?;
+        batch.apply(Request::new(&key(2), &value(2), &KeyRange::default()))?;
+        batch.commit(&[])
+    };
+
+    *lock(&store.engine.folder.injected_free_bytes) = Some(3 << 20);
+    store.sync().unwrap();
+    assert!(is_no_space(&try_put().unwrap_err()));
+    delete(&store, 0..1);
+
+    *lock(&store.engine.folder.injected_free_bytes) = None;
+    try_put().unwrap();
+    assert!(contents(&store).unwrap() == numbered(1..3));
+}
+
+#[test]
 fn the_writes_of_a_cluster_resume_after_a_full_disk() {
     let (_directory, store) = new_store();
     let network = TestCluster::new(1);
