@@ -16,6 +16,9 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+/// The type of the handler's own plain responses with status 503. A proxy uses that status too, after its timeout.
+pub const UNAVAILABLE_CONTENT_TYPE: &str = "text/plain; charset=utf-8; handler=raftyard";
+
 /// A poll is sent at most this many times.
 const ATTEMPTS_MAX: u32 = 6;
 /// The pause after a failed poll starts at zero, and grows by this much.

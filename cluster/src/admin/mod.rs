@@ -222,7 +222,7 @@ impl HttpResponse {
     fn text(status: u16, text: impl fmt::Display) -> HttpResponse {
         HttpResponse {
             status,
-            content_type: "text/plain; charset=utf-8",
+            content_type: if status == 503 { client::UNAVAILABLE_CONTENT_TYPE } else { "text/plain; charset=utf-8" },
             body: format!("{}\n", text.to_string().trim_end()),
         }
     }

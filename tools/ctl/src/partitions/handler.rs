@@ -75,6 +75,7 @@ impl Handler {
 
     /// Learns how the handler expects the client to authenticate. Returns the response if the program is still starting.
     fn identify(&mut self, limit: Limit<'_>) -> io::Result<Option<Response>> {
+        self.http.has_marked_responses = false;
         let response = self.http.post(PROBE, None, false, limit).map_err(|error| {
             if error.kind() != ErrorKind::TimedOut {
                 return error;
@@ -88,6 +89,7 @@ impl Handler {
         }
 
         self.login = Some(Login::of(&response).ok_or_else(|| self.http.no_handler())?);
+        self.http.has_marked_responses = matches!(self.login, Some(Login::Proof { .. }));
         Ok(None)
     }
 
@@ -130,11 +132,13 @@ fn read_token(file: &Path) -> io::Result<String> {
 mod tests {
     use super::*;
     use crate::partitions::http::Endpoint;
+    use raftyard_cluster::admin::client::UNAVAILABLE_CONTENT_TYPE;
     use std::io::{BufRead, BufReader, Read, Write};
     use std::net::TcpListener;
     use std::time::Duration;
 
     const HELP: (u16, &str) = (200, r#"{"commands":[{"usage":"","purpose":""}],"audience":""}"#);
+    const OWN_FAILURE: (u16, &str) = (503, "no leader\n");
 
     /// Sends a command to a server that has these responses, in plain text.
     fn post_with_responses(responses: &[(u16, &str)]) -> io::Result<Response> {
@@ -150,7 +154,8 @@ mod tests {
                 let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
                 reader.read_exact(&mut vec![0; length.parse().unwrap()]).unwrap();
 
-                let headers = format!("content-type: text/plain\r\ncontent-length: {}", body.len());
+                let kind = if *body == OWN_FAILURE.1 { UNAVAILABLE_CONTENT_TYPE } else { "text/plain" };
+                let headers = format!("content-type: {kind}\r\ncontent-length: {}", body.len());
                 write!(reader.get_mut(), "HTTP/1.1 {status} Done\r\n{headers}\r\n\r\n{body}").unwrap();
             }
         };
@@ -163,13 +168,19 @@ mod tests {
 
     #[test]
     fn a_proxy_that_gives_up_on_a_command_leaves_its_outcome_unknown() {
-        for response in [(504, "too slow\n"), (502, "bad gateway\n"), (408, "idle"), (503, "the node has reset")] {
+        for response in [
+            (504, "too slow\n"),
+            (502, "bad gateway\n"),
+            (408, "idle"),
+            (503, "the node has reset"),
+            (503, "timeout\n"),
+        ] {
             let error = post_with_responses(&[HELP, response]).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::TimedOut, "{response:?}");
             assert!(error.to_string().starts_with("the outcome is unknown"), "{error}");
         }
 
-        assert_eq!(post_with_responses(&[HELP, (503, "no leader\n")]).unwrap().status, UNAVAILABLE);
+        assert_eq!(post_with_responses(&[HELP, OWN_FAILURE]).unwrap().status, UNAVAILABLE);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{self, HeaderValue};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use raftyard_cluster::admin::client::Response;
+use raftyard_cluster::admin::client::{Response, UNAVAILABLE_CONTENT_TYPE};
 use raftyard_node::settings::HostPort;
 use raftyard_terminal::{tls, value};
 use std::fmt::Display;
@@ -36,6 +36,8 @@ pub(super) struct HttpClient {
     endpoint: Endpoint,
     tls: Option<TlsConnector>,
     idle: Option<Sender>,
+    /// Whether the node is known to mark its own plain responses with status 503.
+    pub(super) has_marked_responses: bool,
     /// This is `None` only during the drop.
     runtime: Option<Runtime>,
 }
@@ -93,6 +95,7 @@ impl HttpClient {
 
         Ok(HttpClient {
             endpoint,
+            has_marked_responses: false,
             tls: config.map(TlsConnector::from),
             idle: None,
             runtime: Some(tokio::runtime::Builder::new_current_thread().enable_all().build()?),
@@ -148,7 +151,9 @@ impl HttpClient {
 
         let kind = head.headers.get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let is_text = kind.starts_with(b"text/plain") || kind.starts_with(b"application/json");
-        if is_from_proxy(head.status, is_text, &body) {
+        let is_marked = kind == UNAVAILABLE_CONTENT_TYPE.as_bytes() || kind.starts_with(b"application/json");
+        let may_be_own = if self.has_marked_responses { is_marked } else { is_text } && body.ends_with(b"\n");
+        if is_from_proxy(head.status, may_be_own) {
             return Err(self.no_reply(&head.status));
         } else if !is_text || [StatusCode::NOT_FOUND, StatusCode::METHOD_NOT_ALLOWED].contains(&head.status) {
             return Err(self.no_handler());
@@ -210,10 +215,10 @@ impl Drop for HttpClient {
 }
 
 /// Whether a proxy reports that it has given up on the node, which may still run the command. Of these codes, the
-/// handler uses only 503, and ends that response with a line break.
-fn is_from_proxy(status: StatusCode, is_text: bool, body: &[u8]) -> bool {
+/// handler uses only 503.
+fn is_from_proxy(status: StatusCode, may_be_own: bool) -> bool {
     match status {
-        StatusCode::SERVICE_UNAVAILABLE => !is_text || !body.ends_with(b"\n"),
+        StatusCode::SERVICE_UNAVAILABLE => !may_be_own,
         status => status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT,
     }
 }
