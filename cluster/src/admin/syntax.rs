@@ -134,6 +134,7 @@ impl Command {
             _ if name != "help" && arguments.iter().any(|word| word.starts_with("--")) => {
                 Err(format!("the node's only flags are --json, --dry-run and --yes; write the command as: {usage}"))
             }
+            ("split", [_, _, ..]) => Err(format!(r"write a space in a key as \x20, and the command as: {usage}")),
             ("set", [_, ..]) => settings::parse(&arguments.join(" ")).map(Command::Set),
             _ => Command::from_words(&name, arguments).ok_or_else(|| format!("write the command as: {usage}")),
         }

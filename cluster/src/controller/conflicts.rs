@@ -196,6 +196,10 @@ fn describe_as(own: NodeId, node: NodeId, peer: &str, conflict: Conflict, identi
             "an empty node without an id runs at the address of {peer}. Mount the original volumes, or run \
              `add HOST:PORT` with that address, and then `remove {node}`"
         ),
+        Conflict::RejectedByPeer(Refusal::Node(found)) => format!(
+            "node {found} runs at the address of {peer}. If it has replaced that node, run `remove {node}`. Otherwise, \
+             correct the address"
+        ),
         // A ban does not name its cluster, so it does not prove that this node's data is obsolete.
         Conflict::RejectedByPeer(Refusal::Retired) => format!(
             "{peer} rejects node {own} as permanently removed, but an outdated address may lead to another cluster. If \

@@ -68,6 +68,11 @@ impl Enrollment {
         zone: &str,
         check: impl Fn(NodeId) -> F,
     ) -> Result<NodeId, OperationError> {
+        if Ticket::of(self.context.node_id()).is_some() {
+            let problem = "this node is empty and is not a member; send the command to a member of the cluster";
+            return Err(Rejection::Invalid(problem.to_owned()).into());
+        }
+
         self.catalog.current_manifest().await?;
         let found = self.ask(&address, self.context.request_timeout()).await?;
         let ticket = Ticket::of(found);
@@ -193,8 +198,13 @@ impl Enrollment {
             // The call only makes the transport dial.
             let _ =
                 self.network.begin_call(self.context.poll_interval() / 4, placeholder, encode(&Message::Ping)).await;
-            if let Some(Conflict::RejectedByPeer(Refusal::Node(id))) = self.membership.conflicts().get(&placeholder) {
-                return Ok(*id);
+            match self.membership.conflicts().get(&placeholder) {
+                Some(Conflict::RejectedByPeer(Refusal::Node(id))) => return Ok(*id),
+                Some(Conflict::Identity(_) | Conflict::RejectedByPeer(Refusal::Cluster(_))) => {
+                    let problem = format!("the node at {address} belongs to another cluster; check the address");
+                    return Err(Rejection::Invalid(problem).into());
+                }
+                _ => {}
             }
 
             if !backoff.pause().await {
