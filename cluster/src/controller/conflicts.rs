@@ -196,7 +196,7 @@ fn describe_as(own: NodeId, node: NodeId, peer: &str, conflict: Conflict, identi
             "an empty node without an id runs at the address of {peer}. Mount the original volumes, or run \
              `add HOST:PORT` with that address, and then `remove {node}`"
         ),
-        Conflict::RejectedByPeer(Refusal::Node(found)) => format!(
+        Conflict::RejectedByPeer(Refusal::Node(found)) if !PLACEHOLDER_IDS.contains(&node.0) => format!(
             "node {found} runs at the address of {peer}. If it has replaced that node, run `remove {node}`. Otherwise, \
              correct the address"
         ),
