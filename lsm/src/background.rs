@@ -15,8 +15,9 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(if cfg!(test) { 2
 /// An idle thread looks for work this often, even without a signal.
 const IDLE_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 1000 });
 const COLLECTION_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 5000 });
-/// After a collection or a failed attempt, a thread rests for at least this many times as long as it has worked.
-const REST_FACTOR: u32 = 4;
+/// After a collection, a release of memory or a failed attempt, a thread rests for at least this many times as long as
+/// it has worked.
+pub(crate) const REST_FACTOR: u32 = 4;
 /// A filesystem that discards freed blocks delays the fsyncs of a Raft log, so each deletion of a table is followed by
 /// this pause, unless more tables than the following number are waiting.
 const DELETION_PAUSE: Duration = Duration::from_millis(25);

@@ -3,13 +3,12 @@
 //! The threads that fill the buffers change over time, and the allocator keeps the memory of a flushed buffer for the
 //! thread that has filled it. The process would grow by the size of the buffers with each such thread.
 
+use crate::background::REST_FACTOR;
 use crate::engine::Engine;
 use raftyard_node::service::{release_free_memory, resident_memory};
 use std::time::{Duration, Instant};
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// A release locks the allocator's arenas one by one, so the thread rests for this many times as long afterwards.
-const REST_FACTOR: u32 = 20;
 
 /// Releases the free memory whenever the process has grown by an eighth of the buffers' limit while the store is busy.
 pub(crate) fn release_after_growth(engine: &Engine) {
