@@ -11,7 +11,6 @@ use crate::keys::Span;
 use crate::lock;
 use crate::merge::Merge;
 use crate::run::{Piece, Run, Runs};
-use crate::table::Caching;
 use crate::tree::Tree;
 use crate::writer::{SMALL_TABLE_BYTES, TableWriter};
 use lsm_tree::Slice;
@@ -301,7 +300,7 @@ fn write(engine: &Engine, tasks: &[Task]) -> io::Result<Vec<Vec<Arc<Piece>>>> {
 
     for Task { tree, runs, step, .. } in tasks {
         let is_oldest = step.whole.runs.start == 0;
-        let layers = scan_runs(runs, step.whole.runs.clone(), &step.merged, Direction::Forward, Caching::None);
+        let layers = scan_runs(runs, step.whole.runs.clone(), &step.merged, Direction::Forward);
         writer.begin_part(&tree.span)?;
 
         for entry in Merge::new(layers, Direction::Forward) {

@@ -5,7 +5,6 @@ use crate::keys::{self, Span};
 use crate::map::Value;
 use crate::merge::{Layer, Merge};
 use crate::run::{Piece, Run, RunScan, Runs};
-use crate::table::Caching;
 use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::io;
@@ -68,10 +67,7 @@ impl Contents {
         let buffers = self.buffers().filter(|buffer| !buffer.is_empty());
         let buffers = buffers.map(|buffer| Layer::Buffer(buffer.cursor(span.clone(), direction)));
 
-        Merge::new(
-            buffers.chain(scan_runs(&self.runs, 0..self.runs.len(), span, direction, Caching::Shared)),
-            direction,
-        )
+        Merge::new(buffers.chain(scan_runs(&self.runs, 0..self.runs.len(), span, direction)), direction)
     }
 
     /// A deletion leaves no entry, unless an older layer may have the key.
@@ -103,7 +99,6 @@ pub(crate) fn scan_runs(
     selected: std::ops::Range<usize>,
     span: &Span,
     direction: Direction,
-    caching: Caching,
 ) -> impl Iterator<Item = Layer> {
-    selected.rev().filter_map(move |run| Some(Layer::Run(RunScan::new(runs, run, span, direction, caching)?, None)))
+    selected.rev().filter_map(move |run| Some(Layer::Run(RunScan::new(runs, run, span, direction)?, None)))
 }

@@ -5,7 +5,7 @@
 use crate::error::{duplicate, is_corrupt};
 use crate::keys::{self, Entry, Span};
 use crate::migrate::Area;
-use crate::table::{Caching, Sample, Table};
+use crate::table::{Sample, Table};
 use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::io;
@@ -61,7 +61,7 @@ impl Piece {
 
         // All pieces of the table share the samples, and their own entries may be intact.
         self.table.retire();
-        self.scan(&span, Direction::Forward, Caching::Shared)?.map(|entry| self.watch(entry).map(sample_of)).collect()
+        self.scan(&span, Direction::Forward)?.map(|entry| self.watch(entry).map(sample_of)).collect()
     }
 
     /// Whether a compaction could make this piece smaller, even without other pieces.
@@ -87,11 +87,11 @@ impl Piece {
         })
     }
 
-    fn scan(&self, span: &Span, direction: Direction, caching: Caching) -> io::Result<Entries> {
+    fn scan(&self, span: &Span, direction: Direction) -> io::Result<Entries> {
         let span = keys::intersection(&self.span, span).expect("the piece overlaps the scan");
 
         self.watch(match self.area {
-            None => self.table.scan(span, direction, caching).map(|entries| Box::new(entries) as Entries),
+            None => self.table.scan(span, direction).map(|entries| Box::new(entries) as Entries),
             Some(area) => area.scan(&self.table, &span, direction),
         })
     }
@@ -203,14 +203,13 @@ pub(crate) struct RunScan {
     current: Option<(usize, Entries)>,
     span: Span,
     direction: Direction,
-    caching: Caching,
 }
 
 impl RunScan {
     /// Returns `None` if the run has no piece in `span`.
-    pub(crate) fn new(runs: &Runs, run: usize, span: &Span, direction: Direction, caching: Caching) -> Option<RunScan> {
+    pub(crate) fn new(runs: &Runs, run: usize, span: &Span, direction: Direction) -> Option<RunScan> {
         let unopened = Some(runs[run].indexes(span)).filter(|indexes| !indexes.is_empty())?;
-        Some(RunScan { runs: Arc::clone(runs), run, unopened, current: None, span: span.clone(), direction, caching })
+        Some(RunScan { runs: Arc::clone(runs), run, unopened, current: None, span: span.clone(), direction })
     }
 }
 
@@ -228,7 +227,7 @@ impl Iterator for RunScan {
             }
 
             let index = keys::advance(&mut self.unopened, self.direction)?;
-            match pieces[index].scan(&self.span, self.direction, self.caching) {
+            match pieces[index].scan(&self.span, self.direction) {
                 Ok(entries) => self.current = Some((index, entries)),
                 Err(error) => return Some(Err(error)),
             }

@@ -26,22 +26,12 @@ pub(crate) struct Sample {
     pub(crate) is_deletion: bool,
 }
 
-/// Whether a scan uses the cache of blocks.
-#[derive(Clone, Copy)]
-pub(crate) enum Caching {
-    Shared,
-    /// A compaction reads each block once, and would only displace the blocks that requests need.
-    None,
-}
-
 /// The directory of the tables, and the caches that they share.
 pub(crate) struct Folder {
     path: PathBuf,
     /// The size at which a table ends.
     pub(crate) table_bytes: u64,
     blocks: Arc<Cache>,
-    /// The engine cannot read without a cache, so this cache has no capacity.
-    no_blocks: Arc<Cache>,
     descriptors: Arc<DescriptorTable>,
     next_id: AtomicU64,
     /// The tables that nothing uses. They are never deleted by the thread of a request.
@@ -65,7 +55,6 @@ impl Folder {
             path,
             table_bytes,
             blocks: Arc::new(Cache::with_capacity_bytes(cache_bytes)),
-            no_blocks: Arc::new(Cache::with_capacity_bytes(0)),
             descriptors: Arc::new(DescriptorTable::new(open_files_max)),
             next_id: AtomicU64::new(0),
             obsolete: SegQueue::new(),
@@ -152,12 +141,8 @@ impl Table {
         &self,
         span: Span,
         direction: Direction,
-        caching: Caching,
     ) -> io::Result<impl Iterator<Item = io::Result<Entry>> + Send + use<>> {
-        let entries: Box<dyn DoubleEndedIterator<Item = _> + Send> = match caching {
-            Caching::Shared => Box::new(self.file()?.range(span)),
-            Caching::None => Box::new(self.open(&self.folder.no_blocks)?.range(span)),
-        };
+        let entries: Box<dyn DoubleEndedIterator<Item = _> + Send> = Box::new(self.file()?.range(span));
         Ok(keys::directed(entries, direction).map(|entry| entry.map(entry_of).map_err(classify)))
     }
 
@@ -203,14 +188,9 @@ impl Table {
             return Ok(file);
         }
 
-        let file = self.open(&self.folder.blocks)?;
-        Ok(self.opened.get_or_init(|| file))
-    }
-
-    fn open(&self, blocks: &Arc<Cache>) -> io::Result<lsm_tree::Table> {
         // The engine verifies each block, and never the checksum of the whole file.
         let checksum = Checksum::from_raw(0);
-        let blocks = Arc::clone(blocks);
+        let blocks = Arc::clone(&self.folder.blocks);
         let descriptors = Some(Arc::clone(&self.folder.descriptors));
 
         let path = self.folder.path_of(self.id);
@@ -220,7 +200,7 @@ impl Table {
             return Err(corrupt("a table has the name of another table"));
         }
 
-        Ok(file)
+        Ok(self.opened.get_or_init(|| file))
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::error::classify;
 use crate::keys::{self, Entry, Span};
 use crate::run::Entries;
-use crate::table::{Caching, Sample, Table};
+use crate::table::{Sample, Table};
 use lsm_tree::Slice;
 use lsm_tree::table::block::decoder::ParsedItem;
 use lsm_tree::table::{Block, IndexBlock};
@@ -27,7 +27,7 @@ impl Area {
 
     /// Returns the latest version of each key.
     pub(crate) fn scan(self, table: &Table, span: &Span, direction: Direction) -> io::Result<Entries> {
-        let mut versions = table.scan(self.span(span), direction, Caching::Shared)?.peekable();
+        let mut versions = table.scan(self.span(span), direction)?.peekable();
 
         // The versions of a key are stored from the newest to the oldest.
         let mut next = move || -> io::Result<Option<Entry>> {
