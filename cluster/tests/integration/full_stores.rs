@@ -98,7 +98,11 @@ fn a_full_partition_serves_reads_deletions_and_backups_and_resumes_with_space() 
 
     fixture.set_used_percents([50, 91, 92]);
     assert_eq!(fixture.put("a"), Err(Cause::DiskFull));
+
+    // The last store gets time to free its space too.
     fixture.set_used_percents([50, 89, 92]);
+    assert_eq!(fixture.put("a"), Err(Cause::DiskFull));
+    simulation.run_for(fixture.config.partitions.poll_interval * 80);
     assert_eq!(["a", "z"].map(|key| fixture.put(key)), [Ok(()); 2]);
 }
 
