@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,8 @@ type database struct {
 	*pebble.DB
 	dir      string
 	settings *pebble.Options
+	// capacity is the size of the disk when the store was opened.
+	capacity uint64
 	// disk is the filesystem without the wrappers.
 	disk     vfs.FS
 	fullDisk *fullDiskFS
@@ -54,11 +57,17 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 	}
 	makePrivate(settings.FS, dir)
 
+	capacity := uint64(math.MaxInt64)
+	if usage, err := settings.FS.GetDiskUsage(dir); err == nil && usage.TotalBytes > 0 {
+		capacity = usage.UsedBytes + usage.AvailBytes
+		limitToDisk(settings, capacity)
+	}
+
 	if settings.Lock, err = pebble.LockDirectory(dir, settings.FS); err != nil {
 		return nil, err
 	}
 
-	d := &database{dir: dir, settings: settings, disk: settings.FS, fullDisk: newFullDiskFS(settings.FS)}
+	d := &database{dir: dir, settings: settings, capacity: capacity, disk: settings.FS, fullDisk: newFullDiskFS(settings.FS)}
 	d.ingested.Store(new(span))
 	if err := d.recover(); err != nil {
 		return nil, errors.Join(classifyRecovery(err), settings.Lock.Close())

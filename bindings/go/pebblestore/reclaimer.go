@@ -1,6 +1,7 @@
 package pebblestore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -19,6 +20,8 @@ const (
 	garbageEntriesMax = 4096
 	// After a flush, Pebble needs a moment to drop the completely deleted tables, which it does without reading them.
 	dropTablesPause = 100 * time.Millisecond
+	// One step of a compaction reads about one part in this many of the disk.
+	stepsPerDisk = 32
 	// Clears and snapshots do not name their partition.
 	unknownPartition = 0
 )
@@ -190,9 +193,41 @@ func (r *reclaimer) isWorthCompacting(deleted scattered) (bool, error) {
 	return share >= garbageShareMin && share*float64(size) >= garbageBytesMin, nil
 }
 
+// compact works in steps, because a compaction frees its input only after it has written all of its output.
 func (r *reclaimer) compact(ctx context.Context, keys span) error {
-	if err := ctx.Err(); err != nil {
+	levels, err := r.db.SSTables(pebble.WithKeyRangeFilter(keys.start, keys.end))
+	if err != nil {
 		return err
 	}
-	return r.db.Compact(keys.start, keys.end, true)
+
+	for _, step := range divide(keys, slices.Concat(levels...), r.db.capacity/stepsPerDisk) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := r.db.Compact(step.start, step.end, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// divide ends a step wherever the tables that end in it have stepBytes.
+func divide(keys span, tables []pebble.SSTableInfo, stepBytes uint64) (steps []span) {
+	slices.SortFunc(tables, func(left, right pebble.SSTableInfo) int {
+		return bytes.Compare(left.Largest.UserKey, right.Largest.UserKey)
+	})
+
+	var size uint64
+	for _, table := range tables {
+		size += table.Size
+		step := span{keys.start, table.Largest.UserKey}
+		rest := span{step.end, keys.end}
+
+		if size >= stepBytes && !step.isEmpty() && !rest.isEmpty() {
+			steps = append(steps, step)
+			keys = rest
+			size = 0
+		}
+	}
+	return append(steps, keys)
 }

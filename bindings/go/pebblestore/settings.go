@@ -18,6 +18,14 @@ const (
 	cacheBytes = 32 << 20
 	// Minimum time between two warnings about the same kind of problem.
 	warningInterval = 10 * time.Second
+
+	// A disk has space for at least this many memtables, unless they would be smaller than the following size.
+	memtablesPerDisk = 128
+	memtableBytesMin = 2 << 20
+	levelCount       = 7
+	// Level 0 takes at most one part in this many of a disk, but may have the following number of sublevels.
+	level0PerDisk = 16
+	sublevelsMin  = 8
 )
 
 // DefaultPebbleOptions returns the settings that [Options.Tune] receives.
@@ -48,6 +56,26 @@ func DefaultPebbleOptions() *pebble.Options {
 	// After scattered writes, a compaction across three levels can rewrite the whole store to drop one range.
 	options.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
 	return options
+}
+
+// limitToDisk keeps flushes and compactions small enough for the space that a cluster leaves free. Both write their
+// output before they free anything.
+func limitToDisk(options *pebble.Options, capacity uint64) {
+	limit := int64(max(capacity/memtablesPerDisk, memtableBytesMin))
+	options.MemTableSize = min(options.MemTableSize, uint64(limit))
+	options.LBaseMaxBytes = min(options.LBaseMaxBytes, 2*limit)
+	options.FlushSplitBytes = min(options.FlushSplitBytes, limit/2)
+
+	// One compaction can take all of level 0.
+	sublevels := max(capacity/level0PerDisk/options.MemTableSize, sublevelsMin, uint64(options.L0CompactionThreshold))
+	options.L0StopWritesThreshold = min(options.L0StopWritesThreshold, int(sublevels))
+
+	levels := make([]pebble.LevelOptions, levelCount)
+	for number := range levels {
+		levels[number] = options.Level(number)
+		levels[number].TargetFileSize = min(levels[number].TargetFileSize, limit/2)
+	}
+	options.Levels = levels
 }
 
 func checkSettings(options *pebble.Options) error {
