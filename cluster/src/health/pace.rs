@@ -22,7 +22,9 @@ const LOG_FACTOR: f64 = 4.0;
 pub(super) struct Stragglers {
     /// The nodes with a voter that is behind and advances.
     behind: BTreeSet<NodeId>,
-    outpaced_since: OrderedMap<NodeId, Duration>,
+    /// For how long each node has been outpaced, without the periods in which it had an excuse.
+    outpaced_for: OrderedMap<NodeId, Duration>,
+    updated_at: Duration,
     slow_until: OrderedMap<NodeId, Duration>,
 }
 
@@ -68,20 +70,25 @@ impl Stragglers {
             strains.insert(*node, (strain, pace));
         }
 
-        let earlier = std::mem::take(&mut self.outpaced_since);
+        let earlier = std::mem::take(&mut self.outpaced_for);
+        let elapsed = now.saturating_sub(std::mem::replace(&mut self.updated_at, now));
         self.slow_until.retain(|_, until| now < *until);
 
         for (&node, &(strain, pace)) in &strains {
             // A node that gains ground does more than the load asks for, and a copy would hold up any node.
             let is_recovering = strain == Strain::High && self.is_behind(node);
             let is_excused = is_recovering || pace.was_blocked || receives_copy(node, fresh);
-            if strain > Strain::None && !is_excused && is_outpaced(node, &strains) {
-                self.outpaced_since.insert(node, earlier.get(&node).copied().unwrap_or(now));
-            }
+            let is_outpaced = strain > Strain::None && !is_excused && is_outpaced(node, &strains);
 
-            let since = self.outpaced_since.get(&node);
-            let has_lasted = since.is_some_and(|since| now >= *since + poll_interval * COMPLAINTS_COUNT_AFTER);
-            let stays_slow = self.is_slow(node) && (since.is_some() || advances.is_catching_up(node));
+            // A slow store also takes long for its periodic calls, so an excuse only pauses the count.
+            let time = match earlier.get(&node) {
+                time if is_outpaced => Some(time.map_or(Duration::ZERO, |time| *time + elapsed)),
+                time => time.copied().filter(|_| is_excused),
+            };
+            self.outpaced_for.extend(time.map(|time| (node, time)));
+
+            let has_lasted = is_outpaced && time >= Some(poll_interval * COMPLAINTS_COUNT_AFTER);
+            let stays_slow = self.is_slow(node) && (is_outpaced || advances.is_catching_up(node));
             if has_lasted || stays_slow || is_new && pace.was_judged_slow {
                 self.slow_until.insert(node, now + poll_interval * SLOW_FOR);
             }

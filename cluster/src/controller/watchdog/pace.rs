@@ -66,6 +66,8 @@ impl PaceMeter {
         };
 
         let store_time = last.store.batch_time.saturating_sub(first.store.batch_time);
+        // A batch can take a third of the measurement, so the time of the completed batches alone would fluctuate.
+        let busy_time = (store_time + last.store.running_time).saturating_sub(first.store.running_time);
         let store_batches = last.store.batches - first.store.batches;
         let log_time = last.log.sum.saturating_sub(first.log.sum);
         let log_batches = last.log.count.saturating_sub(first.log.count);
@@ -80,7 +82,7 @@ impl PaceMeter {
         }
 
         Pace {
-            is_store_saturated: is_saturated(store_time, store_batches),
+            is_store_saturated: is_saturated(busy_time, store_batches),
             is_log_saturated: is_saturated(log_time, log_batches),
             was_blocked: last.store.blocked_at > first.at,
             command_time: mean(store_time, last.store.commands - first.store.commands),

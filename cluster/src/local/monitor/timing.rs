@@ -49,6 +49,8 @@ pub(crate) struct StoreTotals {
     pub(crate) batches: u64,
     pub(crate) commands: u64,
     pub(crate) batch_time: Duration,
+    /// The time that the running batches have taken so far.
+    pub(crate) running_time: Duration,
     /// The last moment at which a long call on a partition or a copy was running.
     pub(crate) blocked_at: Duration,
 }
@@ -239,7 +241,11 @@ impl Timing {
     }
 
     pub(super) fn totals(&self, now: Duration) -> StoreTotals {
-        StoreTotals { blocked_at: if self.has_long_bulk(now) { now } else { self.bulk_ended }, ..self.totals }
+        let running = self.in_flight.values().filter(|call| call.work == Work::Batch);
+        let running_time = running.map(|call| now.saturating_sub(call.started)).sum();
+        let blocked_at = if self.has_long_bulk(now) { now } else { self.bulk_ended };
+
+        StoreTotals { running_time, blocked_at, ..self.totals }
     }
 
     pub(super) fn has_measured_commands(&self) -> bool {
