@@ -416,6 +416,8 @@ async function checkFullDisk(page, node) {
   await waitForText(page, `#node-${node.id}`, /(9\d|100)% of 64.0 MiB used/);
   await look(page, `${out}/cluster-full-disk`, "MiB used");
   assert.equal(await page.locator(`h1.good, #node-${node.id}.good`).count(), 0, "a full node looks healthy");
+  await waitForText(page, `#node-${node.id}`, "low on space");
+  await waitForText(page, "td .badge", /^full$/);
 
   fs.rmSync(filler);
   await page.locator("h1.good").waitFor();

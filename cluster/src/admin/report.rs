@@ -6,7 +6,8 @@ use crate::display::{counted, ids, printable, quoted_key};
 use crate::job_status::JobStatus;
 use crate::quarantine::QuarantinedReplica;
 use crate::scheduler::{OperationState, OperationStatus};
-use crate::status::{ClusterStatus, NodeStatus, PartitionStatus};
+use crate::status::{ClusterProblem, ClusterStatus, NodeStatus, PartitionStatus, ProblemKind};
+use crate::vitals::NodeCondition;
 use raftyard_node::NodeId;
 use raftyard_node::notation::{size, thousands};
 use std::collections::BTreeMap;
@@ -230,7 +231,13 @@ pub(super) fn replicas(status: &ClusterStatus) -> String {
 
 pub(super) fn health(status: &ClusterStatus, node: &NodeStatus) -> String {
     let is_unreached = !status.catalog.is_reachable && !node.is_alive;
-    let condition = if is_unreached { "unreachable".to_owned() } else { node.condition.to_string() };
+    let lacks_space = |own: &ClusterProblem| own.kind == ProblemKind::LowSpace && own.node == Some(node.spec.id);
+
+    let condition = match node.condition {
+        _ if is_unreached => "unreachable".to_owned(),
+        NodeCondition::Healthy if status.problems.iter().any(lacks_space) => "low on space".to_owned(),
+        condition => condition.to_string(),
+    };
 
     condition + if node.is_down { ", down" } else { "" }
 }

@@ -100,6 +100,9 @@ impl ClusterStatus {
             self.full_count = self.full_count.saturating_add(report.fields.full_count);
         }
         self.full.sort_unstable();
+        for partition in &mut self.partitions {
+            partition.is_full = self.full.binary_search(&partition.descriptor.group).is_ok();
+        }
 
         if let Some(manifest) = manifest {
             self.identity = Some(manifest.identity);
@@ -287,6 +290,7 @@ impl Sources<'_> {
             problem: problems.into_iter().find_map(|(applies, problem)| applies.then_some(problem)),
             operation: self.operations.get(&group).map(|operation| self.with_progress(operation)),
             is_kept: self.manifest.is_some_and(|manifest| manifest.controls.kept.contains(group)),
+            is_full: false,
             stopped,
             unchecked,
             divergence,

@@ -192,6 +192,8 @@ pub struct PartitionStatus {
     pub operation: Option<OperationStatus>,
     /// Whether automatic merges [keep](crate::Cluster::keep_boundaries) the boundary at the partition's start.
     pub is_kept: bool,
+    /// Whether its leader has listed it as full.
+    pub(crate) is_full: bool,
     /// The voters that have failed on an entry, and have not applied it since.
     stopped: Vec<(NodeId, Stop)>,
     /// The voters whose data has come from a snapshot, and has not passed a comparison.

@@ -91,6 +91,7 @@ fn write_column(
     let worst = partitions.iter().filter_map(|own| own.problem).min_by_key(|problem| ProblemKind::from(*problem));
     let (tone, state) = match worst {
         Some(problem) => (Tone::of(problem), problem.to_string()),
+        None if partitions.iter().any(|own| own.is_full) => (Tone::Warning, "full".to_owned()),
         None if partitions.iter().any(partitions::is_moving) => (Tone::Info, "moving".to_owned()),
         None => (Tone::Good, "healthy".to_owned()),
     };

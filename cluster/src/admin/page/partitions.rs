@@ -153,6 +153,7 @@ fn replica(partition: &PartitionStatus, member: Member) -> String {
 fn state(partition: &PartitionStatus) -> String {
     match partition.problem {
         Some(problem) => badge(Tone::of(problem), problem),
+        None if partition.is_full => badge(Tone::Warning, "full"),
         None if is_moving(partition) => badge(Tone::Info, "moving"),
         None => "healthy".to_owned(),
     }
