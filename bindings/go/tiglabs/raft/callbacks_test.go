@@ -46,7 +46,14 @@ func TestFollowerLearnsOfEachLeaderBeforeItsCommands(t *testing.T) {
 		}
 	}
 	c.createAll().submit("a")
-	c.grow()
+
+	// The commands that arrive before CreateRaft has returned count as a replay, which announces no leader.
+	for _, n := range c.nodes[1:] {
+		c.peers = append(c.peers, proto.Peer{ID: n.node})
+		n.create(journalState{})
+		c.change(proto.ConfAddNode, proto.Peer{ID: n.node})
+		c.until(func() bool { return len(c.nodes[0].host.(*host).replica(testID).peers.voters()) == len(c.peers) })
+	}
 	c.nodes[2].awaits("a")
 
 	c.nodes[1].takesOver()
