@@ -16,6 +16,8 @@ impl Cluster {
         assert!(restored.run(&line).status.success());
         restored.flags[0].push("--segment-bytes=1048576".to_owned());
         restored.start_node(0);
+        wait_until("all groups have a leader", || restored.status_json(0)["without_leader"] == 0);
+
         restored.assert_has_all_keys(0);
         assert_eq!(send_to(restored.addresses[0], "DBSIZE\r\n"), ":100\r\n");
     }
