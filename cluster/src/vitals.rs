@@ -1,15 +1,11 @@
 //! The evidence about a node's health: what the node reports about itself and its peers, and what the catalog's leader concludes.
 
+use raftyard_node::service::store_reserve_bytes;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
-
-/// The smallest reserve. It covers the writes in flight, a store's buffers and one step of a compaction.
-const RESERVE_BYTES_MIN: u64 = 64 << 20;
-/// A reserve of this size covers several seconds of writes at any speed, so it grows more slowly from here on.
-const RESERVE_BYTES_AMPLE: u64 = 4 << 30;
 
 /// The capacity and the free space of a store, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,8 +239,7 @@ impl Space {
 
     /// The space that clients must not fill, so that deletions, compactions and copies keep working.
     pub(crate) fn reserve(&self) -> u64 {
-        let bytes_max = RESERVE_BYTES_AMPLE.max(self.capacity / 50);
-        (self.capacity / 10).clamp(RESERVE_BYTES_MIN, bytes_max).min(self.capacity / 4)
+        store_reserve_bytes(self.capacity)
     }
 
     /// The free space beyond the reserve.

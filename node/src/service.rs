@@ -29,6 +29,7 @@ pub use raftyard_runtime::ticket::Ticket;
 pub use raftyard_runtime::wire::Refusal;
 pub use raftyard_storage::heap::release_free_memory;
 pub use raftyard_storage::prefetch::prefetch;
+pub use raftyard_storage::wal::store_reserve_bytes;
 
 /// Warns if the limit of open files is too low for a running node with this many peers.
 pub fn check_open_files(cores: u16, peers: usize) {

@@ -52,4 +52,4 @@ pub use load::Loaded;
 pub use log::{Usage, Wal};
 pub use moves::{Places, Settled};
 pub use recovery::{Damage, Reading, Recovered, RecoveryStats, read};
-pub use volume::{FreeSpace, VolumeLimits, fit_to_volume};
+pub use volume::{FreeSpace, VolumeLimits, fit_to_volume, store_reserve_bytes};

@@ -16,8 +16,9 @@ const SCARCE_SHARE_DIVISOR: u64 = 4;
 /// Space stays scarce until this further fraction of the volume is free, so that the logs do not take back the space
 /// that they have just released.
 const HYSTERESIS_DIVISOR: u64 = 8;
-/// The bounds of [`store_reserve_bytes`] on volumes of a medium size.
+/// A store's smallest reserve. It covers the writes in flight, the store's buffers and one step of a compaction.
 const STORE_RESERVE_BYTES_MIN: u64 = 64 << 20;
+/// A reserve of this size covers several seconds of writes at any speed, so it grows more slowly from here on.
 const STORE_RESERVE_BYTES_AMPLE: u64 = 4 << 30;
 /// The number of segments that a log with the default settings needs at most.
 const SEGMENTS_PER_SHARE: u64 = 24;
@@ -72,7 +73,7 @@ impl VolumeLimits {
 
     /// Returns the limits after a new measurement.
     pub(super) fn after(self, volume: Volume, config: &WalConfig) -> VolumeLimits {
-        let store_reserve = store_reserve_bytes(volume);
+        let store_reserve = store_reserve_bytes(volume.bytes);
         let hysteresis = if self.free_space == FreeSpace::Ample { 0 } else { volume.bytes / HYSTERESIS_DIVISOR };
         let free_space = match volume.free_bytes {
             free if free < store_reserve => FreeSpace::Critical,
@@ -122,11 +123,12 @@ pub fn fit_to_volume(config: WalConfig, volume: Volume, segment_bytes_min: u64) 
     WalConfig { reserve_segments, ..config.with_segment_bytes(segment_bytes) }
 }
 
-/// Returns the free space that a cluster keeps for a store on this volume. It must equal `Space::reserve` there,
-/// so that the logs shrink before a store counts as full, and not while the store has plenty of space.
-fn store_reserve_bytes(volume: Volume) -> u64 {
-    let bytes_max = STORE_RESERVE_BYTES_AMPLE.max(volume.bytes / 50);
-    (volume.bytes / 10).clamp(STORE_RESERVE_BYTES_MIN, bytes_max).min(volume.bytes / 4)
+/// Returns the free space that a cluster keeps for a store on a volume of this size. The logs shrink before that store
+/// counts as full, and not while it has plenty of space.
+#[must_use]
+pub fn store_reserve_bytes(volume_bytes: u64) -> u64 {
+    let bytes_max = STORE_RESERVE_BYTES_AMPLE.max(volume_bytes / 50);
+    (volume_bytes / 10).clamp(STORE_RESERVE_BYTES_MIN, bytes_max).min(volume_bytes / 4)
 }
 
 fn share_bytes(volume: Volume) -> u64 {
