@@ -117,7 +117,8 @@ impl Expiry {
 
     /// Visits the groups that are due. Returns those whose expired entries should be compacted.
     pub(super) fn sweep(&mut self, view: &CompactionView<'_>) -> Vec<Row> {
-        let (groups, period) = (view.replicas.count(), self.lowest_limit() / 2);
+        let groups = view.replicas.count();
+        let period = self.lowest_limit() / 2;
         let is_tight = view.wal.usage().live > self.budget_bytes / 2
             || self.budgeted_bytes(view.wal) > self.volume_budget_bytes / 2
             || view.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);

@@ -110,7 +110,7 @@ impl Links {
                 silent.push(out.link);
             } else {
                 // The other connections with that core have no replies, and have probably shared this one's fate.
-                let (node, core) = (out.node, out.core);
+                let OutLink { node, core, .. } = *out;
                 silent.extend(self.with(node).into_iter().filter(|link| self.peer_core(*link) == Some(core)));
             }
         }
