@@ -52,7 +52,7 @@ func TestFollowerLearnsOfEachLeaderBeforeItsCommands(t *testing.T) {
 		c.peers = append(c.peers, proto.Peer{ID: n.node})
 		n.create(journalState{})
 		c.change(proto.ConfAddNode, proto.Peer{ID: n.node})
-		c.until(func() bool { return len(c.nodes[0].host.(*host).replica(testID).peers.voters()) == len(c.peers) })
+		c.awaitVoters()
 	}
 	c.nodes[2].awaits("a")
 

@@ -228,8 +228,13 @@ func (c *cluster) grow() {
 		c.change(proto.ConfAddNode, proto.Peer{ID: n.node})
 		c.peers = append(c.peers, proto.Peer{ID: n.node})
 		n.create(journalState{})
-		c.until(func() bool { return len(c.nodes[0].host.(*host).replica(testID).peers.voters()) == len(c.peers) })
+		c.awaitVoters()
 	}
+}
+
+// awaitVoters waits until the first node counts all peers as voters.
+func (c *cluster) awaitVoters() {
+	c.until(func() bool { return len(c.nodes[0].host.(*host).replica(testID).peers.voters()) == len(c.peers) })
 }
 
 func (c *cluster) must(err error) {
