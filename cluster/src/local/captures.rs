@@ -130,16 +130,14 @@ impl Captures {
         remember(&mut lock(&self.0).replies, (nonce, reply.clone()));
     }
 
-    /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope. An error of
-    /// the store is kept for the reader, because it need not stop the replica.
+    /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope, and must have marked
+    /// its transaction as bulk work. An error of the store is kept for the reader, because it need not stop the replica.
     pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, range: &KeyRange, content: Content) {
         let Some(range) = range.intersection(&record.descriptor.range) else { return };
         let view = local.catch_panic(|local| match content {
             Content::Checksum if matches!(record.phase, Phase::Importing(_)) => Ok(View::Checksum(None)),
-            Content::Checksum => local.monitor.time_bulk(|| local.store.checksum(&range)).map(View::Checksum),
-            Content::Snapshot => {
-                local.monitor.time_bulk(|| local.store.snapshot(&range)).map(Chunks::new).map(View::Snapshot)
-            }
+            Content::Checksum => local.store.checksum(&range).map(View::Checksum),
+            Content::Snapshot => local.store.snapshot(&range).map(Chunks::new).map(View::Snapshot),
         });
 
         if let Err(error) = &view {

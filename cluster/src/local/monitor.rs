@@ -291,10 +291,10 @@ impl Timer<'_> {
         }
     }
 
-    /// Notes that the time of a transaction may depend on the size of a partition.
+    /// Notes that a transaction starts a step whose time may depend on the size of a partition.
     pub(super) fn set_bulk(&self) {
         let (mut state, number) = self.report();
-        state.timing.set_work(number, Work::Bulk);
+        state.timing.begin_bulk_step(number, self.monitor.now());
     }
 
     /// Notes that the store has accepted a write. A transaction without changes does not reach the store, and so proves

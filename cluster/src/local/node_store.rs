@@ -143,7 +143,8 @@ impl Store for Local {
                 return Ok(None);
             };
 
-            let checksum = self.monitor.time_bulk(|| self.store.checksum(&record.descriptor.range));
+            transaction.timer.set_bulk();
+            let checksum = self.store.checksum(&record.descriptor.range);
             let epoch = self.integrity.epoch();
             let note = move |error: &_| {
                 local.note_view_error(epoch, &record.descriptor, error, Some(Symptom::Checksum));

@@ -144,8 +144,9 @@ fn inspect(local: &Local, record: &Arc<Record>) -> io::Result<Reply> {
 fn export(local: &Local, record: &Arc<Record>, wanted: &KeyRange) -> io::Result<Reply> {
     let Some(range) = wanted.intersection(&record.descriptor.range) else { return Ok(invalid_request()) };
 
-    local.view_group(record.group(), |_| {
+    local.view_group(record.group(), |transaction| {
         let export = local.captures.next_id();
+        transaction.timer.set_bulk();
         local.captures.open(local, export, record, &range, Content::Snapshot);
         Ok(Reply::Export { node: local.own, export, range })
     })

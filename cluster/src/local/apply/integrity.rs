@@ -31,6 +31,7 @@ impl Applying<'_, '_> {
             Content::Snapshot => !mark.is_quarantined() && record.members.possible_leaders().contains(&local.own),
         };
         if is_needed {
+            self.transaction.timer.set_bulk();
             local.captures.open(local, capture_id(record.group(), index), record, range, content);
         }
 

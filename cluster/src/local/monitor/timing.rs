@@ -51,7 +51,7 @@ pub(crate) struct StoreTotals {
     pub(crate) batch_time: Duration,
     /// The time that the running batches have taken so far.
     pub(crate) running_time: Duration,
-    /// The last moment at which a long call on a partition or a copy was running.
+    /// The end of the last long call on a partition or a copy during which no batch has ended.
     pub(crate) blocked_at: Duration,
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct StoreTotals {
 struct Call {
     work: Work,
     started: Duration,
-    /// The end of the last long call for which this call may have waited, or the start of its own last large commit.
+    /// The end of the last long call for which this call may have waited, or the start of its own last large step.
     /// Otherwise, its start.
     unblocked: Duration,
     /// The size of the log entries.
@@ -69,6 +69,8 @@ struct Call {
     commit_bytes: usize,
     /// `None` unless the call applies log entries or is a probe.
     commands: Option<usize>,
+    /// Whether a batch has ended after this call had become long. Such a call does not stop the batches.
+    is_overtaken: bool,
 }
 
 #[derive(Debug, Default)]
@@ -122,8 +124,16 @@ impl Timing {
     /// Returns the number of the call.
     pub(super) fn begin(&mut self, work: Work, now: Duration) -> u64 {
         let number = self.in_flight.last_key_value().map_or(0, |(last, _)| last + 1);
-        let call =
-            Call { work, started: now, unblocked: now, bytes: 0, written_bytes: 0, commit_bytes: 0, commands: None };
+        let call = Call {
+            work,
+            started: now,
+            unblocked: now,
+            bytes: 0,
+            written_bytes: 0,
+            commit_bytes: 0,
+            commands: None,
+            is_overtaken: false,
+        };
         self.in_flight.insert(number, call);
         number
     }
@@ -147,13 +157,21 @@ impl Timing {
         }
     }
 
-    pub(super) fn set_work(&mut self, number: u64, work: Work) {
-        self.in_flight.entry(number).and_modify(|call| call.work = work);
+    /// A transaction may have any number of steps on whole partitions. Each of them shows progress, and gets its time.
+    pub(super) fn begin_bulk_step(&mut self, number: u64, now: Duration) {
+        if let Some(call) = self.in_flight.get_mut(&number) {
+            call.work = Work::Bulk;
+            call.unblocked = now;
+        }
     }
 
     pub(super) fn end(&mut self, number: u64, now: Duration) {
         let Some(call) = self.in_flight.remove(&number) else { return };
         let is_long = self.is_long(&call, now);
+
+        if call.work == Work::Batch {
+            self.count_batch(&call, now);
+        }
 
         match call.work {
             Work::Batch | Work::Transaction if is_long && self.overlaps_bulk(&call, now) => {}
@@ -161,6 +179,7 @@ impl Timing {
             Work::Sync => self.measure_sync(&call, is_long, now),
             Work::Bulk | Work::Chunk if is_long => {
                 self.bulk_ended = now;
+                self.totals.blocked_at = if call.is_overtaken { self.totals.blocked_at } else { now };
                 self.copying_until = self.remembered_until(now);
             }
             Work::Chunk => self.copying_until = self.remembered_until(now),
@@ -175,15 +194,31 @@ impl Timing {
         }
     }
 
+    /// Notes what even a batch beside a long call shows about the store.
+    fn count_batch(&mut self, batch: &Call, now: Duration) {
+        for other in self.in_flight.values_mut() {
+            other.is_overtaken |= now > other.started + self.slow_after;
+        }
+
+        let has_waited = self.is_long(batch, now) && self.totals.blocked_at > batch.started;
+        if !has_waited {
+            self.totals.batches += 1;
+            self.totals.commands += batch.commands.unwrap_or(0) as u64;
+            self.totals.batch_time += now.saturating_sub(batch.started);
+        }
+
+        let since = if self.overlaps_bulk(batch, now) { batch.unblocked } else { batch.started };
+        let took = now.saturating_sub(since);
+        if took > self.slow_after {
+            self.note_loaded_speed(batch.bytes.max(1) as f64 / took.as_secs_f64(), now);
+        }
+    }
+
     fn measure_write(&mut self, call: &Call, is_long: bool, now: Duration) {
         let took = now.saturating_sub(call.started);
         let may_wait_for_flush = self.writes_many_bytes();
 
         if call.work == Work::Batch {
-            self.totals.batches += 1;
-            self.totals.commands += call.commands.unwrap_or(0) as u64;
-            self.totals.batch_time += took;
-
             self.bytes = self.bytes * DECAY + call.bytes as f64;
             self.commands = self.commands * DECAY + call.commands.unwrap_or(0) as f64;
             self.written_bytes = self.written_bytes * DECAY + call.written_bytes as f64;
@@ -192,9 +227,6 @@ impl Timing {
             self.overhead = self.overhead.min(took);
             self.slow_batches = if is_long { self.slow_batches.saturating_add(1) } else { 0 };
 
-            if is_long {
-                self.note_loaded_speed(call.bytes.max(1) as f64 / took.as_secs_f64(), now);
-            }
             if self.slow_batches >= SLOW_CALLS_MIN {
                 self.saturated_until = self.remembered_until(now);
             }
@@ -243,9 +275,8 @@ impl Timing {
     pub(super) fn totals(&self, now: Duration) -> StoreTotals {
         let running = self.in_flight.values().filter(|call| call.work == Work::Batch);
         let running_time = running.map(|call| now.saturating_sub(call.started)).sum();
-        let blocked_at = if self.has_long_bulk(now) { now } else { self.bulk_ended };
 
-        StoreTotals { running_time, blocked_at, ..self.totals }
+        StoreTotals { running_time, ..self.totals }
     }
 
     pub(super) fn has_measured_commands(&self) -> bool {
@@ -329,11 +360,15 @@ impl Timing {
 
     /// How long a healthy store may need for the commands of a batch. Returns `None` on an overflow.
     fn expected_time_max(&self, batch: &Call) -> Option<Duration> {
-        if self.batches < MEASURED_AFTER {
-            return self.slow_after.checked_mul(batch.commands.unwrap_or(0).try_into().ok()?);
-        }
+        let time_at = |speed: f64| Duration::try_from_secs_f64(batch.bytes as f64 * PREDICTION_FACTOR / speed).ok();
 
-        Duration::try_from_secs_f64(batch.bytes as f64 * PREDICTION_FACTOR / self.lowest_speed(batch.started)).ok()
+        let usual = match self.batches < MEASURED_AFTER {
+            true => self.slow_after.checked_mul(batch.commands.unwrap_or(0).try_into().ok()?)?,
+            false => time_at(self.speed())?,
+        };
+        let loaded = if batch.started < self.loaded_until { time_at(self.loaded_speed)? } else { Duration::ZERO };
+
+        Some(usual.max(loaded))
     }
 
     /// Whether an fsync may have to write a copy or many long batches.
@@ -363,10 +398,6 @@ impl Timing {
     /// The bytes per second. The result is positive, and may be infinite.
     fn speed(&self) -> f64 {
         self.bytes.max(1.0) / self.seconds
-    }
-
-    fn lowest_speed(&self, now: Duration) -> f64 {
-        if now < self.loaded_until { self.speed().min(self.loaded_speed) } else { self.speed() }
     }
 
     fn remembered_until(&self, now: Duration) -> Duration {
@@ -502,6 +533,49 @@ mod tests {
         let number = timing.begin(Work::Batch, now);
         timing.set_size(number, 640, 64_000);
         assert!(timing.is_hung(now + at(6)));
+    }
+
+    #[test]
+    fn a_long_batch_extends_the_limit_even_beside_a_long_call_and_before_the_speed_is_known() {
+        let mut timing = timing();
+        let measurement = timing.begin(Work::Bulk, at(0));
+        let now = run_batch(&mut timing, at(1), 2, 1000);
+        timing.end(measurement, now);
+
+        let number = timing.begin(Work::Batch, now);
+        timing.set_size(number, 20, 2000);
+        assert!(!timing.is_hung(now + at(15)) && timing.is_hung(now + at(41)));
+    }
+
+    #[test]
+    fn a_long_call_excuses_the_batches_only_if_it_has_stopped_them() {
+        for (millis, is_blocked) in [(1000, false), (3100, true)] {
+            let mut timing = timing();
+            let bulk = timing.begin(Work::Bulk, at(0));
+            let batch = timing.begin(Work::Batch, at(1));
+
+            let mut ends = [(at(4), bulk), (at(1) + Duration::from_millis(millis), batch)];
+            ends.sort_unstable();
+            for (now, number) in ends {
+                timing.end(number, now);
+            }
+
+            let totals = timing.totals(at(5));
+            assert_eq!(totals.blocked_at == at(4), is_blocked);
+            assert_eq!(totals.batches == 0, is_blocked);
+        }
+    }
+
+    #[test]
+    fn each_step_on_a_whole_partition_gets_its_own_time() {
+        let mut timing = timing();
+        let number = timing.begin(Work::Transaction, at(0));
+
+        for step in 0..5 {
+            timing.begin_bulk_step(number, at(step * 50));
+            assert!(timing.is_copying(at(step * 50 + 49)));
+        }
+        assert!(timing.is_hung(at(261)));
     }
 
     #[test]
