@@ -85,6 +85,10 @@ pub(crate) struct Vitals {
     /// It travels as an extension, which release 0.1.5 does not send.
     #[serde(skip)]
     pub(crate) pace: Option<Pace>,
+    /// By how much the replicas of a node in trouble exceed the current sizes of their partitions. It is zero unless
+    /// the store is low on space, and travels as an extension.
+    #[serde(skip)]
+    pub(crate) outdated_bytes: u64,
 }
 
 /// How well a node and the followers of its groups have kept up during the last few seconds.
@@ -240,6 +244,11 @@ impl Space {
     /// The space that clients must not fill, so that deletions, compactions and copies keep working.
     pub(crate) fn reserve(&self) -> u64 {
         store_reserve_bytes(self.capacity)
+    }
+
+    /// The space that copies leave free. A node would have to pass on a copy that comes close to its reserve.
+    pub(crate) fn kept_from_copies(&self) -> u64 {
+        self.reserve() + self.reserve() / 2
     }
 
     /// The free space beyond the reserve.

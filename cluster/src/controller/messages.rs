@@ -225,6 +225,7 @@ pub(crate) type CallPadding = Padding<Presence>;
 #[serde(default)]
 struct PollFields {
     pace: Option<Pace>,
+    outdated_bytes: u64,
 }
 
 impl Default for Presence {
@@ -244,7 +245,7 @@ impl Default for Presence {
 impl Presence {
     /// The presence in a poll, followed by the fields that travel as extensions.
     pub(super) fn with_extensions(&self) -> impl Serialize {
-        let fields = PollFields { pace: self.vitals.pace.clone() };
+        let fields = PollFields { pace: self.vitals.pace.clone(), outdated_bytes: self.vitals.outdated_bytes };
         (self, &self.vitals.progress, self.vitals.remembered.extension(), Tagged(fields))
     }
 
@@ -254,6 +255,7 @@ impl Presence {
 
         presence.vitals.progress = progress;
         presence.vitals.pace = fields.pace;
+        presence.vitals.outdated_bytes = fields.outdated_bytes;
         presence.vitals.remembered.set_extension(memory);
         Some(presence)
     }

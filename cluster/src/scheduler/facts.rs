@@ -36,6 +36,8 @@ pub(crate) struct Host {
     /// The groups whose replica on this node has kept failing for `down_after`.
     pub(crate) broken: BTreeSet<GroupId>,
     pub(crate) space: Option<Space>,
+    /// The space that the node would gain from new copies, because its replicas have stopped before some deletions.
+    pub(crate) outdated_bytes: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +82,7 @@ impl Host {
             cut_from: BTreeSet::new(),
             broken: BTreeSet::new(),
             space: None,
+            outdated_bytes: 0,
         }
     }
 
@@ -100,6 +103,15 @@ impl Host {
     /// Whether the node has a share of the replicas, even if it cannot take any at the moment.
     pub(super) fn has_share(&self) -> bool {
         !self.is_down && !self.is_full && self.state == NodeState::Active
+    }
+
+    /// Whether the node can get a current copy of `bytes` only by discarding its outdated data, and whether all of its
+    /// partitions would then fit.
+    pub(super) fn must_discard_for(&self, bytes: u64) -> bool {
+        self.space.is_some_and(|space| {
+            let would_fit = space.free.saturating_add(self.outdated_bytes) >= space.kept_from_copies();
+            self.outdated_bytes > 0 && space.usable() <= bytes && would_fit
+        })
     }
 
     pub(super) fn is_linked_to(&self, other: &Host) -> bool {

@@ -2,7 +2,7 @@
 
 use super::Situation;
 use super::facts::{Facts, Host};
-use super::inventory::voters_of;
+use super::inventory::{bytes_of, voters_of};
 use super::overview::{OperationReason, OperationState};
 use super::rule::{check_move, check_target, has_started, without_surplus, worst_first};
 use super::traffic::{Pace, is_growth};
@@ -66,7 +66,32 @@ pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) 
     // Another voter may have a link to a node that the leader cannot reach.
     let senders = voters.iter().copied().filter(|node| facts.is_working(*node, group));
     let mut results = senders.map(|sender| choose_with_sender(entry, need, sender, situation));
-    results.find(|result| *result != Err(OperationState::NoTarget)).unwrap_or(Err(OperationState::NoTarget))
+    let result = results.find(|result| *result != Err(OperationState::NoTarget));
+    result.unwrap_or_else(|| without_outdated_replica(entry, situation).ok_or(OperationState::NoTarget))
+}
+
+/// Returns the voters that remain if a partition gives up a lost replica whose outdated data fills its node.
+///
+/// The node deletes that data, and an ordinary repair copies the partition to it once it works and has space. Until
+/// the current data fits, the replica keeps its vote, because its node may also get space in another way.
+fn without_outdated_replica(entry: &Entry, situation: Situation<'_>) -> Option<Vec<NodeId>> {
+    let group = entry.descriptor.group;
+    let facts = situation.facts;
+    let mut nodes = voters_of(entry);
+
+    let lacks_replica = nodes.len() < facts.copies(group);
+    if group == CATALOG || lacks_replica || entry.absorbs.is_some() || has_leaving_voter(entry, facts) {
+        return None;
+    }
+
+    let must_discard = |host: &Host| !host.is_in_maintenance && host.must_discard_for(bytes_of(entry));
+    let is_outdated = |node: &NodeId| facts.is_lost(*node, group) && facts.host(*node).is_some_and(must_discard);
+    let outdated = nodes.iter().position(is_outdated)?;
+
+    // The working voters are a majority, and they all stay.
+    nodes.remove(outdated);
+    choose_leader(&mut nodes, entry, situation);
+    Some(nodes)
 }
 
 fn choose_with_sender(

@@ -69,10 +69,15 @@ fn is_outdated(operation: &Running, entry: &Entry, situation: Situation<'_>) -> 
         |node: &NodeId| facts.is_working(*node, group) && facts.host(*node).is_some_and(Host::accepts_leaders);
     let is_voluntary = !added.is_empty() && removed.len() == added.len() && removed.iter().all(is_sound);
 
+    // An outdated replica that has resumed keeps its vote.
+    let is_discarding = *reason == OperationReason::Repair && added.is_empty() && wanted.len() < facts.copies(group);
+    let has_resumed = is_discarding && removed.iter().any(|node| facts.is_working(*node, group));
+
     entry.wanted != *wanted
         || wanted.len() > facts.copies(group)
         || !has_majority(entry, facts)
         || is_overtaken
+        || has_resumed
         || added.iter().any(is_unwanted)
         || operation.blockers(group, facts).any(|node| facts.is_gone(node, group))
         || is_voluntary && !keeps_spread(entry, wanted, situation)

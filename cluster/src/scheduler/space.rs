@@ -96,10 +96,8 @@ impl Ledger {
 
     /// Whether a node uses at most `percent` of its capacity if it gets its current copies and `bytes`. Deleted
     /// replicas count until their space is free. A node that reports no capacity has space for anything.
-    ///
-    /// A copy also stays clear of the node's reserve, or the node would have to pass it on.
     pub(super) fn fits(&self, host: &Host, bytes: u64, percent: u64) -> bool {
-        let free_min = |space: Space| space.reserve() + space.reserve() / 2;
+        let free_min = |space: Space| space.kept_from_copies();
         !exceeds(host, percent, free_min, |used| used.max(self.totals(host).expected).saturating_add(bytes))
     }
 

@@ -147,6 +147,69 @@ fn a_partition_gets_the_nodes_that_its_situation_calls_for() {
     }
 }
 
+/// Three nodes with four partitions. Node 3 has failed on a full volume, whose reserve is 100 MiB.
+fn with_full_node(outdated_mib: u64) -> Model {
+    let mut model = settled(3, 0, 4);
+    model.set_down(NodeId(3), true);
+    model.host(3).space = Some(Space::new(1000 * MIB, 10 * MIB));
+    model.host(3).outdated_bytes = outdated_mib * MIB;
+    model
+}
+
+#[test]
+fn a_full_node_without_a_replacement_gets_new_copies_once_its_data_has_shrunk() {
+    let mut model = with_full_node(100);
+    model.run(500);
+    assert_eq!(model.voters_on(3), 4, "the current data would not fit");
+
+    model.host(3).outdated_bytes = 500 * MIB;
+    model.run(5);
+    assert_eq!([1, 2, 3].map(|id| model.voters_on(id)), [4, 4, 0]);
+    assert_eq!(model.catalog.head.wanted.len(), 3);
+
+    model.set_down(NodeId(3), false);
+    model.host(3).outdated_bytes = 0;
+    model.run(500);
+    assert!(model.copies.is_empty(), "the store has not freed its space");
+
+    model.host(3).space = Some(Space::new(1000 * MIB, 910 * MIB));
+    model.settle_or_fail();
+    assert_eq!(model.voters_on(3), 4);
+    assert_eq!(model.copies.len(), 4);
+}
+
+#[test]
+fn an_outdated_replica_stays_unless_discarding_it_is_safe_and_needed() {
+    type Case = (&'static str, fn(&mut Model));
+    let cases: [Case; 4] = [
+        ("another voter has stopped", |model| model.host(2).is_working = false),
+        ("in maintenance", |model| model.host(3).is_in_maintenance = true),
+        ("not given up yet", |model| model.host(3).is_down = false),
+        ("a copy fits beside it", |model| model.host(3).space = Some(Space::new(1000 * MIB, 300 * MIB))),
+    ];
+
+    for (name, change) in cases {
+        let mut model = with_full_node(500);
+        change(&mut model);
+        model.run(50);
+        assert!(model.catalog.entries.values().all(|entry| entry.wanted.len() == 3), "{name}");
+    }
+}
+
+#[test]
+fn an_outdated_replica_that_resumes_before_its_removal_keeps_its_vote() {
+    let mut model = with_full_node(500);
+    model.round();
+    assert!(model.catalog.entries.values().all(|entry| entry.wanted.len() == 2));
+
+    // The leaders have not taken their steps yet.
+    model.moving.clear();
+    model.set_down(NodeId(3), false);
+    model.run(5);
+    assert_eq!(model.voters_on(3), 4);
+    assert!(model.catalog.entries.values().all(|entry| entry.wanted.len() == 3));
+}
+
 #[test]
 fn the_most_endangered_partitions_are_repaired_first_and_balancing_waits() {
     let mut model = settled(9, 0, 180);

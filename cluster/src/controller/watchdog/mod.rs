@@ -1,6 +1,7 @@
 //! Collects this node's evidence about its own health and that of its peers, and hands over its leaders when it should
 //! not lead.
 
+mod outdated;
 mod pace;
 mod throttle;
 
@@ -18,14 +19,17 @@ use crate::erased::concurrent::join_all;
 use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::Phase;
+use crate::range::KeyRange;
 use crate::router::{Network, NodeViews};
 use crate::vitals::{Memory, NodeCondition, Pace, Progress, Vitals};
-use futures_util::future::join4;
+use futures_util::future::join5;
+use outdated::{excess_bytes, listed_bytes};
 use pace::PaceMeter;
 use raftyard_node::errors::{CallError, NotHandled};
 use raftyard_node::health::{Health, PeerHealth};
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
 use raftyard_node::{GroupId, Node, NodeId};
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use throttle::{review_pace, total};
@@ -44,6 +48,8 @@ const HANDOVERS_MAX: usize = 1024;
 const VERDICTS_KEPT_FOR: u32 = 80;
 /// An idle store gets this many writes per `down_after`, so that its failure is noticed.
 const PROBES_PER_DOWN_AFTER: u32 = 4;
+/// The number of poll intervals between two searches for outdated data.
+const OUTDATED_INTERVALS: u32 = 40;
 
 pub(super) struct Watchdog {
     context: NodeContext,
@@ -69,6 +75,7 @@ struct Observations {
     /// Only the lists of replicas and nodes are set.
     progress: Progress,
     pace: Pace,
+    outdated_bytes: u64,
 }
 
 /// Pings the nodes that this node doubts or cannot reach.
@@ -122,14 +129,21 @@ impl Watchdog {
     }
 
     pub(super) async fn run(&self) {
-        join4(self.watch_groups(), self.watch_store(), self.update_gauge(), self.watch_leadership()).await;
+        join5(
+            self.watch_groups(),
+            self.watch_store(),
+            self.watch_outdated_data(),
+            self.update_gauge(),
+            self.watch_leadership(),
+        )
+        .await;
     }
 
     /// The evidence that each poll carries.
     pub(super) fn vitals(&self) -> Vitals {
         let (storage, error) = self.storage_condition();
         let progress = self.progress();
-        let Observations { followers, behind, unresponsive, pace, .. } = &*lock(&self.observations);
+        let Observations { followers, behind, unresponsive, pace, outdated_bytes, .. } = &*lock(&self.observations);
 
         let view = self.catalog.view();
         let age = view.complete_at.map_or(Duration::MAX, |at| self.context.now().saturating_sub(at));
@@ -148,6 +162,7 @@ impl Watchdog {
             remembered: if is_recent { view.verdicts.memory.clone() } else { Memory::default() },
             progress,
             pace: Some(Pace { was_judged_slow, ..pace.clone() }),
+            outdated_bytes: *outdated_bytes,
         }
     }
 
@@ -292,6 +307,40 @@ impl Watchdog {
 
             context.sleep(context.poll_interval() * 2).await;
         }
+    }
+
+    async fn watch_outdated_data(&self) {
+        loop {
+            self.context.sleep(self.context.poll_interval() * OUTDATED_INTERVALS).await;
+
+            let bytes = self.measure_outdated_data().await.unwrap_or(0);
+            lock(&self.observations).outdated_bytes = bytes;
+        }
+    }
+
+    /// Returns `None` unless a lack of space may have stopped this node's replicas, and all sizes are known.
+    async fn measure_outdated_data(&self) -> Option<u64> {
+        let own = self.context.node_id();
+        let is_low = self.space.measured().is_some_and(|space| space.is_low());
+        let is_troubled = self.catalog.view().is_troubled(own);
+        let has_stopped = is_troubled || !self.faults.broken(1).is_empty();
+        if !is_low || !has_stopped {
+            return None;
+        }
+
+        let listed = listed_bytes(&self.catalog.view().entries, own)?;
+        let ranges: Vec<KeyRange> =
+            self.local.table().owners().map(|row| row.record.descriptor.range.clone()).collect();
+
+        let measure = move |blocking: &BlockingStore| -> io::Result<u64> {
+            let mut stored = 0_u64;
+            for range in &ranges {
+                stored = stored.saturating_add(blocking.store().measure(range)?.bytes);
+            }
+            Ok(stored)
+        };
+        let stored = self.storage.unblock(measure).await.ok()?;
+        Some(excess_bytes(stored, listed))
     }
 
     /// Notifies the cores that the store is busy, so that their snapshot transfers wait for it.
