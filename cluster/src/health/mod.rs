@@ -470,6 +470,7 @@ impl Judge {
                     .copied()
                     .collect(),
                 space: diagnoses[&id].space,
+                outdated_bytes: fresh.get(&id).map_or(0, |vitals| vitals.outdated_bytes),
                 ..Host::new(id, zone_of(&record.spec.zone))
             }
         };
