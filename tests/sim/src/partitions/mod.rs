@@ -156,6 +156,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store stayed full",
     "partition marked as full",
     "stores filled and relieved",
+    "small store stopped before a deletion",
     "one-way partition lasted",
     "partial partition lasted",
     "link kept dropping large packets",

@@ -33,6 +33,9 @@ impl World {
         if self.check_filling(&status)? {
             status = self.check_settles()?;
         }
+        if self.check_small_store(&status)? {
+            status = self.check_settles()?;
+        }
         if self.check_rollback(self.partitions.seed, &status)? {
             status = self.check_settles()?;
         }

@@ -230,6 +230,11 @@ impl StoreDisk {
         Err(io::Error::other("injected store failure"))
     }
 
+    fn is_exhausted(&self) -> bool {
+        let Versions { quota, current, .. } = &*self.lock();
+        quota.is_some_and(|quota| quota.is_exhausted(current))
+    }
+
     fn has_key_in_partition(&self, query: Request<'_>) -> io::Result<bool> {
         let partitions = stored_partitions(self.records()?)?;
         let own = partitions.iter().find(|partition| partition.descriptor.group() == query.partition);
@@ -266,6 +271,9 @@ impl<'a> Write<'a> {
     ) -> io::Result<()> {
         pause(if kind == Kind::Snapshot { Point::InSnapshot } else { Point::InBatch })?;
         self.disk.fail_if_due(Call::BeforeWrite)?;
+        if kind != Kind::Records && self.disk.is_exhausted() {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
 
         let overlaps = self.announce(records);
         overlaps.assert_disjoint(&self.ranges, records);
