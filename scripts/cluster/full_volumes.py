@@ -6,6 +6,10 @@ store. Clients write incompressible values in random order, as quickly as the cl
 reject their writes before a volume has run out of space, and must keep serving reads and deletions. At the end, every
 acknowledged value must exist, and no rejected or deleted value.
 
+With --smaller-by, the third volume is smaller, so its node runs out of space while the majority accepts writes.
+The clients then delete three quarters of the keys, and that node must get all replicas back without an operator. This
+takes more than five minutes, because the cluster waits for down_after.
+
 The script needs root, loop devices, and free space of five volumes. The exit code is 1 if a check fails.
 """
 
@@ -59,6 +63,16 @@ class Run:
             node.start("--initial", ",".join(own.address for own in first), "--library-defaults")
         self.insist("put first 1")
 
+        if self.args.smaller_by:
+            self.recover_small_volume()
+        else:
+            self.recover_equal_volumes()
+
+        self.check_nodes()
+        self.check(sorted(self.stored | self.absent))
+        print(f"{len(self.stored)} values are intact, and {len(self.absent)} rejected or deleted keys are absent")
+
+    def recover_equal_volumes(self) -> None:
         self.fill()
         self.delete(sorted(self.stored)[::2])
         self.wait_for_writes("deleting half of the keys")
@@ -66,29 +80,48 @@ class Run:
         self.fill()
         for _ in range(ADDED_NODES):
             node = self.prepare_node()
-            node.start("--join", first[0].address, "--library-defaults")
+            node.start("--join", self.nodes[0].address, "--library-defaults")
             self.insist(f"add {node.id} {node.address}")
         self.wait_for_writes(f"adding {ADDED_NODES} nodes")
 
-        self.check_nodes()
-        self.check(sorted(self.stored | self.absent))
-        print(f"{len(self.stored)} values are intact, and {len(self.absent)} rejected or deleted keys are absent")
+    def recover_small_volume(self) -> None:
+        self.fill()
+        self.delete(sorted(self.stored.difference(sorted(self.stored)[::4])))
+        self.wait_for_writes("deleting three quarters of the keys")
+
+        first, second, small = self.nodes
+        started = time.monotonic()
+
+        def has_recovered() -> bool:
+            usage = shutil.disk_usage(small.directory)
+            return usage.free > usage.total // 4 and first.send("status").startswith("ok settled")
+
+        def describe() -> str:
+            return f"node {small.id} does not recover; the status is: {first.send('status')}"
+
+        wait_until(has_recovered, describe, RECOVERY_MAX_SECONDS)
+        print(f"node {small.id} has all replicas {time.monotonic() - started:.0f} s later")
+
+        # The majority now needs the new replicas.
+        second.kill()
+        self.nodes.remove(second)
+        self.wait_for_writes(f"killing node {second.id}")
 
     def prepare_node(self) -> Node:
         node_id = len(self.nodes) + 1
         volume = self.directory / f"volume-{node_id}"
-        self.mount(volume)
+        self.mount(volume, self.args.mib - (self.args.smaller_by if node_id == FIRST_NODES else 0))
 
         node = Node(self.args.program, node_id, volume / "node", self.cleanup)
         node.output = self.directory / f"{node_id}.txt"
         self.nodes.append(node)
         return node
 
-    def mount(self, volume: Path) -> None:
+    def mount(self, volume: Path, mib: int) -> None:
         image = volume.with_suffix(".img")
         volume.mkdir()
         with image.open("wb") as file:
-            file.truncate(self.args.mib << 20)
+            file.truncate(mib << 20)
         self.cleanup.callback(image.unlink)
 
         # Without blocks for root, the nodes get the same space as those of another user.
@@ -147,8 +180,11 @@ class Run:
             node.check_running()
 
         # Go writes this message in lower case.
-        if failed := [node.id for node in self.nodes if "no space left" in node.log().lower()]:
-            raise Failure(f"the volumes of the nodes {failed} have run out of space")
+        failed = {node.id for node in self.nodes if "no space left" in node.log().lower()}
+        if self.args.smaller_by:
+            failed.discard(FIRST_NODES)
+        if failed:
+            raise Failure(f"the volumes of the nodes {sorted(failed)} have run out of space")
 
     def note_free_space(self) -> None:
         free = [shutil.disk_usage(node.directory).free for node in self.nodes]
@@ -193,11 +229,14 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("program", metavar="PROGRAM", type=lambda path: Path(path).resolve())
     parser.add_argument("--mib", type=int, default=381, help="the size of each volume (default: 381, which is 400 MB)")
+    parser.add_argument("--smaller-by", type=int, default=0, metavar="MIB", help="shrink the third volume (try 55)")
     parser.add_argument("--dir", type=Path, default=TARGET, help="a directory for the images (default: target)")
 
     args = parser.parse_args()
     if not shutil.which(args.program):
         parser.error(f"{args.program} is not an executable file")
+    if not 0 <= args.smaller_by < args.mib:
+        parser.error("--smaller-by must be at least 0 and less than --mib")
     if os.geteuid() != 0:
         parser.error("mounting the volumes needs root")
 
