@@ -25,6 +25,8 @@ type database struct {
 	settings *pebble.Options
 	// capacity is the size of the disk when the store was opened.
 	capacity uint64
+	// backlogBytes is the size of the unflushed writes and of level 0 at the last review.
+	backlogBytes atomic.Uint64
 	// disk is the filesystem without the wrappers.
 	disk     vfs.FS
 	fullDisk *fullDiskFS
@@ -57,10 +59,11 @@ func openDatabase(dir string, tune func(*pebble.Options)) (*database, error) {
 	}
 	makePrivate(settings.FS, dir)
 
-	capacity := uint64(math.MaxInt64)
-	if usage, err := settings.FS.GetDiskUsage(dir); err == nil && usage.TotalBytes > 0 {
-		capacity = usage.UsedBytes + usage.AvailBytes
+	capacity, _, err := diskSpace(settings.FS, dir)
+	if err == nil && capacity > 0 {
 		limitToDisk(settings, capacity)
+	} else {
+		capacity = math.MaxInt64
 	}
 
 	if settings.Lock, err = pebble.LockDirectory(dir, settings.FS); err != nil {
@@ -101,6 +104,14 @@ func (d *database) handleBackgroundError(err error) {
 
 func (d *database) close() error {
 	return errors.Join(classify(d.Close()), d.settings.Lock.Close())
+}
+
+// reviewBacklog measures the work that waits for flushes and compactions. It blocks while the manifest waits for space.
+func (d *database) reviewBacklog() {
+	metrics := d.Metrics()
+
+	d.backlogBytes.Store(metrics.WAL.Size + uint64(metrics.Levels[0].Size))
+	d.tables.pacer.review(metrics, d.settings)
 }
 
 func (d *database) sync() error {
@@ -191,6 +202,12 @@ func (d *database) readCorruptParts(keys span) error {
 		}
 	}
 	return nil
+}
+
+// diskSpace counts the blocks that are reserved for root as neither used nor free, as df does.
+func diskSpace(disk vfs.FS, dir string) (capacity, available uint64, err error) {
+	usage, err := disk.GetDiskUsage(dir)
+	return usage.UsedBytes + usage.AvailBytes, usage.AvailBytes, err
 }
 
 // createDirectory creates a directory and its parents durably. Pebble does not fsync the parents.

@@ -23,7 +23,7 @@ func startMaintainer(db *database, reclaimer *reclaimer) *maintainer {
 
 	m.tasks.Go(func() {
 		m.repeat(ctx, nil, func() error {
-			db.tables.pacer.review(db)
+			db.reviewBacklog()
 			return nil
 		})
 

@@ -3,6 +3,8 @@ package pebblestore
 import (
 	"sync/atomic"
 	"time"
+
+	"github.com/cockroachdb/pebble"
 )
 
 const (
@@ -20,9 +22,8 @@ type pacer struct {
 	readBytes atomic.Int64
 }
 
-func (p *pacer) review(db *database) {
-	metrics := db.Metrics()
-	sublevelShare := float64(metrics.Levels[0].Sublevels) / float64(db.settings.L0StopWritesThreshold)
+func (p *pacer) review(metrics *pebble.Metrics, settings *pebble.Options) {
+	sublevelShare := float64(metrics.Levels[0].Sublevels) / float64(settings.L0StopWritesThreshold)
 
 	p.isEnabled.Store(sublevelShare < laggingSublevelShare && metrics.Compact.EstimatedDebt < laggingDebtBytes)
 }

@@ -26,6 +26,10 @@ const (
 	// Level 0 takes at most one part in this many of a disk, but may have the following number of sublevels.
 	level0PerDisk = 16
 	sublevelsMin  = 8
+	// A flush is divided into about this many tables, so that a compaction can take a narrow part of level 0.
+	tablesPerFlush = 8
+	// Each concurrent compaction needs a disk of this size, because their outputs add up.
+	diskBytesPerCompaction = 2 << 30
 )
 
 // DefaultPebbleOptions returns the settings that [Options.Tune] receives.
@@ -64,7 +68,11 @@ func limitToDisk(options *pebble.Options, capacity uint64) {
 	limit := int64(max(capacity/memtablesPerDisk, memtableBytesMin))
 	options.MemTableSize = min(options.MemTableSize, uint64(limit))
 	options.LBaseMaxBytes = min(options.LBaseMaxBytes, 2*limit)
-	options.FlushSplitBytes = min(options.FlushSplitBytes, limit/2)
+	options.FlushSplitBytes = min(options.FlushSplitBytes, limit/tablesPerFlush)
+
+	compactions := options.MaxConcurrentCompactions
+	compactionsMax := int(max(capacity/diskBytesPerCompaction, 1))
+	options.MaxConcurrentCompactions = func() int { return min(compactions(), compactionsMax) }
 
 	// One compaction can take all of level 0.
 	sublevels := max(capacity/level0PerDisk/options.MemTableSize, sublevelsMin, uint64(options.L0CompactionThreshold))

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble"
+	"github.com/cockroachdb/pebble/vfs"
 )
 
 func TestALongCompactionIsDividedAtTheEndsOfTables(t *testing.T) {
@@ -26,12 +27,52 @@ func TestALongCompactionIsDividedAtTheEndsOfTables(t *testing.T) {
 func TestASmallDiskLimitsLevelZeroAndTheTables(t *testing.T) {
 	const capacity = 340 << 20
 	options := DefaultPebbleOptions().EnsureDefaults()
+	options.MaxConcurrentCompactions = func() int { return 4 }
 	limitToDisk(options, capacity)
 
+	if count := options.MaxConcurrentCompactions(); count != 1 {
+		t.Errorf("%d compactions can run at once", count)
+	}
 	if size := options.MemTableSize * uint64(options.L0StopWritesThreshold); size > capacity/level0PerDisk {
 		t.Errorf("level 0 can have %d bytes", size)
 	}
 	if size := options.Level(levelCount - 1).TargetFileSize; size > capacity/memtablesPerDisk {
 		t.Errorf("a table can have %d bytes", size)
+	}
+}
+
+// A halfFullDisk always reports the same usage.
+type halfFullDisk struct{ vfs.FS }
+
+const halfOfDisk = 1 << 30
+
+func (halfFullDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{TotalBytes: 2 * halfOfDisk, UsedBytes: halfOfDisk, AvailBytes: halfOfDisk}, nil
+}
+
+func TestTheSpaceForPendingFlushesAndCompactionsIsNotFree(t *testing.T) {
+	s := newStore(t, halfFullDisk{vfs.NewMem()}, withoutCompactions)
+	s.maintainer.stop()
+	withheld := func() uint64 {
+		s.db.reviewBacklog()
+		_, available, err := s.Space()
+		check(err)
+		return halfOfDisk - available
+	}
+
+	const written = spacePairs * valueBytes
+	fill(s, 0, spacePairs, noise)
+	if size := withheld(); size < written/2 {
+		t.Errorf("%d bytes are kept for the flush", size)
+	}
+
+	check(s.db.Flush())
+	if size := withheld(); size < written/2 {
+		t.Errorf("%d bytes are kept for the compaction", size)
+	}
+
+	check(s.db.Compact(allKeys.start, allKeys.end, false))
+	if size := withheld(); size > written/10 {
+		t.Errorf("%d bytes are kept after the compaction", size)
 	}
 }

@@ -191,11 +191,11 @@ func (s *Store) HasData(keys raftyard.Range) (bool, error) {
 	return key != nil, err
 }
 
-// Space counts the blocks that are reserved for root as neither used nor free, as df does.
+// Space counts the unflushed writes and level 0 twice, because Pebble must write them again before it frees them.
 func (s *Store) Space() (capacity, available uint64, err error) {
-	usage, err := s.db.disk.GetDiskUsage(s.db.dir)
+	capacity, available, err = diskSpace(s.db.disk, s.db.dir)
 	if errors.Is(err, vfs.ErrUnsupported) {
 		return 0, 0, raftyard.ErrDeclined
 	}
-	return usage.UsedBytes + usage.AvailBytes, usage.AvailBytes, err
+	return capacity, available - min(available, s.db.backlogBytes.Load()), err
 }
