@@ -94,6 +94,29 @@ TEST_F(DiskSpace, CompactionsAreLimitedUntilLevelZeroGrows) {
     eventually(is_limited);
 }
 
+TEST_F(DiskSpace, TheLargestCompactionAndTheTrashFitIntoTheReserveOfASmallDisk) {
+    constexpr uint64_t CAPACITY = 340 << 20;
+    // The partitions become full when this much space is left.
+    constexpr uint64_t FREE_BYTES = 56 << 20;
+
+    rocksdb::Options tuning;
+    rocks::detail::limit_to_disk(tuning, CAPACITY);
+    rocks::detail::Pacer pacer(tuning, CAPACITY);
+
+    ScriptStore store(local.directory(1), tuning);
+    store.put({{"a", incompressible(6 << 20)}});
+    ASSERT_TRUE(store.db().Flush({}).ok());
+    pacer.adapt_rates(store.db(), store.db().DefaultColumnFamily());
+
+    auto &files = *tuning.sst_file_manager;
+    auto trash = static_cast<uint64_t>(files.GetMaxTrashDBRatio() * static_cast<double>(files.GetTotalSize()));
+    EXPECT_LE(trash, CAPACITY / 50);
+
+    rocksdb::Options used = store.db().GetOptions();
+    uint64_t level_zero = static_cast<uint64_t>(used.level0_stop_writes_trigger) * used.write_buffer_size;
+    EXPECT_LT(level_zero + used.max_bytes_for_level_base + trash, FREE_BYTES);
+}
+
 // While it is full, an append writes half of its data and fails.
 struct SmallDisk : rocksdb::FileSystemWrapper {
     struct File : rocksdb::FSWritableFileOwnerWrapper {

@@ -16,6 +16,8 @@
 #include <rocksdb/version.h>
 
 #include <algorithm>
+#include <climits>
+#include <cstdint>
 #include <filesystem>
 
 static_assert(ROCKSDB_MAJOR != 8 || ROCKSDB_MINOR * 100 + ROCKSDB_PATCH >= 603,
@@ -40,20 +42,39 @@ inline void make_private(const std::filesystem::path &directory) {
                  directory.c_str(), error.message().c_str());
 }
 
-// A flush and a compaction write their output before they free anything. On a small disk, they must be small enough for
-// the space that a cluster keeps free.
-inline void limit_to_disk(rocksdb::Options &options, const std::filesystem::path &directory) {
-    constexpr uint64_t TABLES_PER_DISK = 128;
-    constexpr uint64_t TABLE_BYTES_MIN = 4 << 20;
-
+// Returns the size of a directory's disk, or the largest number if that size is unknown.
+inline uint64_t disk_capacity(const std::filesystem::path &directory) {
     std::error_code error;
     uint64_t capacity = std::filesystem::space(directory, error).capacity;
-    if (error || capacity == 0) return;
+    return error || capacity == 0 ? UINT64_MAX : capacity;
+}
+
+// A flush and a compaction write their output before they free anything. On a small disk, they must be small enough for
+// the space that a cluster keeps free.
+inline void limit_to_disk(rocksdb::Options &options, uint64_t capacity) {
+    constexpr uint64_t TABLES_PER_DISK = 128;
+    constexpr uint64_t TABLE_BYTES_MIN = 2 << 20;
+    // One compaction reads at most a sixteenth of the disk, apart from the tables that it overlaps in the next level.
+    constexpr uint64_t TABLES_PER_COMPACTION = 8;
+    // RocksDB's limit on a compaction, if the option is zero.
+    constexpr uint64_t TABLES_PER_COMPACTION_DEFAULT = 25;
 
     uint64_t table_bytes = std::max(capacity / TABLES_PER_DISK, TABLE_BYTES_MIN);
     options.write_buffer_size = std::min<uint64_t>(options.write_buffer_size, table_bytes);
     options.target_file_size_base = std::min(options.target_file_size_base, table_bytes);
     options.max_bytes_for_level_base = std::min(options.max_bytes_for_level_base, 4 * table_bytes);
+
+    uint64_t compaction_bytes = TABLES_PER_COMPACTION * table_bytes;
+    uint64_t configured_bytes = options.max_compaction_bytes;
+    if (configured_bytes == 0) configured_bytes = TABLES_PER_COMPACTION_DEFAULT * options.target_file_size_base;
+    options.max_compaction_bytes = std::min(configured_bytes, compaction_bytes);
+
+    // After scattered writes, one compaction takes all of level 0, whatever that limit is.
+    uint64_t fitting_tables = compaction_bytes / std::max<uint64_t>(options.write_buffer_size, 1);
+    int tables_max = static_cast<int>(std::min<uint64_t>(fitting_tables, INT_MAX));
+    tables_max = std::max(tables_max, options.level0_file_num_compaction_trigger);
+    options.level0_slowdown_writes_trigger = std::min(options.level0_slowdown_writes_trigger, tables_max);
+    options.level0_stop_writes_trigger = std::min(options.level0_stop_writes_trigger, tables_max);
 }
 
 // If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the
@@ -114,7 +135,8 @@ public:
         options.compaction_filter_factory = std::make_shared<SkipRanges>();
         options.create_if_missing = options.create_missing_column_families = true;
         compact_tables_with_deletions(options);
-        limit_to_disk(options, directory);
+        uint64_t capacity = disk_capacity(directory);
+        limit_to_disk(options, capacity);
         // Writing back in small steps keeps each fsync short, including those of a Raft log on the same disk.
         if (options.bytes_per_sync == 0) options.bytes_per_sync = 1 << 20;
         if (options.wal_bytes_per_sync == 0) options.wal_bytes_per_sync = 1 << 20;
@@ -122,7 +144,7 @@ public:
         if (options.max_total_wal_size == 0) options.max_total_wal_size = 4 * options.write_buffer_size;
 
         check_nothing_is_lost(directory + "/db", options, *synced_);
-        pacer_.emplace(options);
+        pacer_.emplace(options, capacity);
         open(directory + "/db", options);
         check_version(directory);
         synced_->forget_obsolete(first_needed_log(*db_));

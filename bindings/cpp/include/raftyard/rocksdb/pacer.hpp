@@ -13,8 +13,8 @@ namespace raftyard::rocks::detail {
 
 class Pacer {
 public:
-    // Keeps the application's own `rate_limiter` and `sst_file_manager`.
-    explicit Pacer(rocksdb::Options &options) {
+    // Keeps the application's own `rate_limiter` and `sst_file_manager`. `capacity` is the size of the disk.
+    Pacer(rocksdb::Options &options, uint64_t capacity) : trash_bytes_max_(capacity / TRASH_PER_DISK) {
         if (!options.rate_limiter) options.rate_limiter = compactions_;
 
         if (!options.sst_file_manager) {
@@ -38,6 +38,10 @@ public:
         if (deletions_) {
             auto needed = static_cast<int64_t>(deletions_->GetTotalTrashSize() / TRASH_SECONDS);
             deletions_->SetDeleteRateBytesPerSecond(std::max(needed, DELETION_RATE_MIN));
+
+            // Unlimited compactions make trash faster than this rate frees it.
+            auto tracked = static_cast<double>(std::max<uint64_t>(deletions_->GetTotalSize(), 1));
+            deletions_->SetMaxTrashDBRatio(std::min(static_cast<double>(trash_bytes_max_) / tracked, TRASH_RATIO_MAX));
         }
     }
 
@@ -50,6 +54,8 @@ private:
     static constexpr uint64_t TRASH_SECONDS = 30;
     // RocksDB deletes files at once while the trash is this many times as large as the tables.
     static constexpr double TRASH_RATIO_MAX = 2;
+    // It also does so while the trash takes one part in this many of the disk.
+    static constexpr uint64_t TRASH_PER_DISK = 64;
 
     // Whether the compactions are at least halfway to slowing down the writes, or have much work left.
     static bool is_lagging(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
@@ -61,6 +67,7 @@ private:
         return pending > PENDING_BYTES_MAX || (slowdown > 0 && pending > slowdown / 2);
     }
 
+    const uint64_t trash_bytes_max_;
     const std::shared_ptr<CompactionLimiter> compactions_ = std::make_shared<CompactionLimiter>();
     std::optional<CompactionLimiter::Lifted> catching_up_;
     std::shared_ptr<rocksdb::SstFileManager> deletions_;
