@@ -69,6 +69,7 @@ impl Discovery {
         let mut rounds = 0;
         let mut in_contact_at = context.now();
         let mut has_checked_log = false;
+        let mut newcomers = Newcomers::default();
 
         loop {
             let is_probing = rounds < PROBING_ROUNDS;
@@ -81,6 +82,9 @@ impl Discovery {
             let mut nodes = nodes_to_greet(&self.catalog.view(), context.node_id(), is_current, leads);
             if nodes.is_empty() && !is_current {
                 nodes = self.unconfirmed_nodes();
+            }
+            if is_current && !leads && self.membership.identity().is_some() {
+                nodes.extend(newcomers.handle_round(&self.catalog.view()));
             }
             if is_probing {
                 nodes.extend(self.doubted_seeds());
@@ -199,6 +203,23 @@ impl Discovery {
         let is_doubtful = is_member && (in_contact_at.is_some() || self.addresses.name(node).is_some());
 
         self.addresses.has_vanished(node) || (is_other_cluster(conflict) && is_doubtful && is_recent)
+    }
+}
+
+/// The listed nodes that have never polled, each with the number of rounds for which this node has known that.
+#[derive(Default)]
+struct Newcomers(BTreeMap<NodeId, u32>);
+
+impl Newcomers {
+    /// Returns the nodes that the greetings of the catalog's leader do not seem to reach. A node in conflict with
+    /// that leader is left alone, because it may belong to another cluster.
+    fn handle_round(&mut self, view: &View) -> Vec<NodeId> {
+        let is_absent = |node: &NodeId| !view.alive.contains(node) && !view.notes.problems.contains_key(node);
+        let absent = view.verdicts.memory.unstarted.iter().copied().filter(is_absent);
+        let rounds_of = |node: NodeId| self.0.get(&node).map_or(1, |rounds| rounds.saturating_add(1));
+        self.0 = absent.map(|node| (node, rounds_of(node))).collect();
+
+        self.0.iter().filter(|(_, rounds)| **rounds > FRESH_FOR).map(|(node, _)| *node).collect()
     }
 }
 

@@ -3,6 +3,7 @@
 use super::reach::{Reach, may_be_unreachable};
 use super::relay::Envelope;
 use crate::context::NodeContext;
+use crate::identity::ClusterId;
 use crate::local::Local;
 use crate::lock::Published;
 use bytes::Bytes;
@@ -21,6 +22,8 @@ pub(crate) struct Network {
     pub(super) reach: Reach,
     /// The nodes that are known to belong to this node's cluster. The set matters only below the newest format.
     confirmed: Published<BTreeSet<NodeId>>,
+    /// The identity in the greeting that has made this node join. Its detours carry it until a poll succeeds.
+    introduced: Published<Option<ClusterId>>,
 }
 
 impl Network {
@@ -31,6 +34,7 @@ impl Network {
             local: Arc::clone(local),
             reach: Reach::default(),
             confirmed: Published::default(),
+            introduced: Published::default(),
         }
     }
 
@@ -45,7 +49,7 @@ impl Network {
     /// Calls the controller of a node, through a peer if that node is unreachable.
     pub(crate) fn call(&self, timeout: Duration, node: NodeId, data: Bytes) -> BoxFuture<'_, Result<Bytes, CallError>> {
         Box::pin(async move {
-            let needs_peer = self.reach.is_unreachable(node) && self.may_relay();
+            let needs_peer = self.reach.is_unreachable(node) && self.may_forward(node);
             let Some(peer) = needs_peer.then(|| self.reach.choose_peer(node)).flatten() else {
                 return self.call_directly(timeout, node, data).await;
             };
@@ -77,6 +81,23 @@ impl Network {
     /// fetches the manifest may need a detour itself.
     pub(super) fn may_relay(&self) -> bool {
         self.local.identity().is_some()
+    }
+
+    /// Whether a call for `node` may take a detour. An added node needs one for its first poll, but must not evade a
+    /// node that rejects it, for example because another directory has had its id.
+    pub(super) fn may_forward(&self, node: NodeId) -> bool {
+        let has_conflict = || self.local.affiliation().is_some_and(|own| own.conflicts().contains_key(&node));
+        self.may_relay() || (self.introduced.load().is_some() && !has_conflict())
+    }
+
+    pub(super) fn detour_identity(&self) -> Option<ClusterId> {
+        self.local.identity().or_else(|| **self.introduced.load())
+    }
+
+    /// Lets a node that has not seen a catalog send calls through the `members` that a greeting has listed.
+    pub(crate) fn introduce(&self, identity: Option<ClusterId>, members: impl Iterator<Item = NodeId>) {
+        self.introduced.store(identity);
+        self.reach.set_peers(members.filter(|node| *node != self.local.node_id()).collect());
     }
 
     /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run

@@ -58,7 +58,7 @@ impl Network {
     }
 
     pub(super) fn seal(&self, envelope: Envelope) -> Bytes {
-        [&[MARK], &encode(&(self.local.identity(), envelope))[..]].concat().into()
+        [&[MARK], &encode(&(self.detour_identity(), envelope))[..]].concat().into()
     }
 
     /// Keeps looking for the bridges of the unreachable nodes. `ping` is a call that every node replies to.
@@ -66,7 +66,7 @@ impl Network {
         for round in 0..usize::MAX {
             self.context.sleep(self.context.poll_interval()).await;
 
-            let unreachable = self.reach.unreachable().into_iter().filter(|_| self.may_relay());
+            let unreachable = self.reach.unreachable().into_iter().filter(|node| self.may_forward(*node));
             join_all(unreachable.map(|node| self.find_bridge(node, round, &ping))).await;
         }
     }

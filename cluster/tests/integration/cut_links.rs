@@ -1,7 +1,8 @@
-//! One cut link gets no node declared down, and stops no split, move or removal.
+//! One cut link gets no node declared down, and stops no split, move, addition or removal.
 
-use crate::config;
 use crate::simulated::{Driver, Simulation, WaitOn};
+use crate::{config, join_config, spec};
+use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{ClusterConfig, ClusterStatus, PartitionConfig};
 use raftyard_node::NodeId;
 use std::time::Duration;
@@ -77,4 +78,25 @@ fn a_voter_of_the_catalog_that_is_cut_from_its_leader_splits_and_leaves() {
 #[test]
 fn the_catalogs_leader_leaves_although_it_is_cut_from_another_node() {
     split_and_remove(5, 1, Cut::WhenSettled);
+}
+
+#[test]
+fn an_added_node_joins_although_it_is_cut_from_the_catalogs_leader() {
+    for settings in [join_config(&[1]), config(3, "")] {
+        let simulation = Simulation::default();
+        (1..=4).for_each(|id| simulation.listen(id, spec(id).address));
+        let (nodes, _) = simulation.open_all(3, &config(3, ""));
+        let leader = simulation.settled(&nodes[0], "the start", |_| true).catalog.leader.unwrap();
+
+        simulation.cut_link(4, leader.0);
+        let added = simulation.open(4, &settings, &MemoryStore::default());
+        nodes[0].add_node(spec(4)).wait_on(&simulation).unwrap();
+
+        let has_joined =
+            |status: &ClusterStatus| status.nodes.iter().any(|node| node.spec.id == NodeId(4) && node.is_alive);
+        let status =
+            simulation.eventually("the addition", || added.status().wait_on(&simulation).ok().filter(has_joined));
+        assert_eq!(status.catalog.leader, Some(leader));
+        added.propose_exactly_once("a", "x").wait_on(&simulation).unwrap();
+    }
 }

@@ -430,6 +430,9 @@ impl Bootstrap {
                 if self.catalog.handle_introduction(head) {
                     self.addresses.extend_names(names);
                     self.addresses.extend(head.addresses());
+                    if head.nodes.contains_key(&self.context.node_id()) {
+                        self.network.introduce(member.identity, head.nodes.keys().copied());
+                    }
                     self.decide(Decision::Join, None);
                 }
             }
