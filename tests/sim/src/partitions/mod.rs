@@ -20,6 +20,7 @@ mod load;
 mod lost_majority;
 mod overlaps;
 mod parts;
+mod probes;
 mod ranges;
 mod recovery;
 mod rollbacks;
@@ -161,6 +162,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "link kept dropping large packets",
     "connections stayed silent",
     "one node connected two sides",
+    "removed node probed",
+    "node with a failed store probed",
     "address stayed wrong",
     "copies restored during a lasting fault",
     "maintenance changed",

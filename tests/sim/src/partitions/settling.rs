@@ -45,7 +45,8 @@ impl World {
         self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)?;
 
         let status = self.check_settles()?;
-        self.check_settled_backup(&status)
+        self.check_settled_backup(&status)?;
+        self.check_probes(&status)
     }
 
     pub(super) fn check_settles(&mut self) -> Result<ClusterStatus, String> {
