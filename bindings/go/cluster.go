@@ -46,6 +46,17 @@ func OpenCluster(config Config, store PartitionStore) (*Cluster, error) {
 	return cluster, nil
 }
 
+// WaitForID blocks until the node runs under its id, and returns that id. Call it after [OpenCluster] with the ID 0. A
+// node that has run before finds its id in its directories. An empty node needs Join, and waits until the command
+// "add HOST:PORT" runs on a member, or until Create lists it. This call then restarts it.
+//
+// Until this call returns, use only ServeHTTP, Create and Close, which ends the wait with [ErrStopped].
+func (c *Cluster) WaitForID() (uint64, error) {
+	var id C.uint64_t
+	err := c.useBlocking(func(n *C.raftyard_node) C.raftyard_code { return C.raftyard_node_wait_for_id(n, &id) })
+	return uint64(id), err
+}
+
 // Create creates a cluster of running nodes that were started with Join and with empty stores, and returns its identity.
 // Call it once, on any of the nodes. A repeated call fails with [ErrExists].
 func (c *Cluster) Create(ctx context.Context, nodes []Peer) (uint64, error) {

@@ -206,6 +206,21 @@ func TestProbesNeedNoToken(t *testing.T) {
 	eventually(t, func() error { return unless(probe("/readyz") == http.StatusOK, "not ready") })
 }
 
+func TestANodeGetsItsIDFromTheClusterAndKeepsIt(t *testing.T) {
+	t.Parallel()
+	config, store := configs(t, 1)[0], newMapStore()
+	config.ID, config.Peers, config.Join = 0, nil, []string{config.Listen}
+	cluster := startCluster(t, config, store)
+
+	created := make(chan error, 1)
+	go func() { created <- errorOf(cluster.Create(ctx, []raftyard.Peer{{ID: 7, Address: config.Listen}})) }()
+	equal(t, must(cluster.WaitForID()), 7)
+	check(<-created)
+
+	check(cluster.Close())
+	equal(t, must(startCluster(t, config, store).WaitForID()), 7)
+}
+
 func TestPartitionsMoveToAnAddedNode(t *testing.T) {
 	t.Parallel()
 	all, stores, key := configs(t, 2), []*mapStore{newMapStore(), newMapStore()}, []byte("x")

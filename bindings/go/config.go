@@ -11,7 +11,7 @@ import (
 
 // Config describes a node. The defaults are durable.
 type Config struct {
-	// ID must be above 0, and unique in the cluster.
+	// ID must be above 0, and unique in the cluster. Only [OpenCluster] accepts 0: see [Cluster.WaitForID].
 	ID uint64
 	// Dir is created for the node's log. It must be on a disk, unless a test sets the option "durability" to "none".
 	Dir string

@@ -101,6 +101,13 @@ impl PendingCluster {
         self.running.detached()
     }
 
+    /// Whether the cluster has yet to choose this node's id. If this is false, [`wait`](PendingCluster::wait) takes no
+    /// longer than a start of the node.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        self.reopen.is_some() && self.running.router.membership().offered_id().is_none()
+    }
+
     /// Blocks until the node runs under its id. It is safe to exit the process meanwhile.
     ///
     /// # Errors

@@ -1407,7 +1407,8 @@ const char *raftyard_version(void);
 
 // Creates the default options of a node, which are durable. Pass `RAFTYARD_ABI_VERSION` as `abi_version`, so that a
 // library that is older than your header returns an error. `id` must be above 0, and unique in the cluster. The node
-// creates `data_dir` for its log, which must be on a disk.
+// creates `data_dir` for its log, which must be on a disk. A cluster also accepts the id 0, and then chooses the id:
+// see `raftyard_node_wait_for_id`.
 raftyard_code raftyard_options_new(uint32_t abi_version,
                                    uint64_t id,
                                    raftyard_string data_dir,
@@ -1504,6 +1505,14 @@ uint16_t raftyard_node_port(const struct raftyard_node *node);
 
 // Returns the number of the node's cores, or 0 if `node` is null.
 uint16_t raftyard_node_cores(const struct raftyard_node *node);
+
+// Blocks until the node runs under its id, and sets `*id`. Call this after `raftyard_open_cluster` with the id 0. A
+// node that has run before finds its id in its directories. An empty node needs the option `join`, and waits until the
+// command "add HOST:PORT" runs on a member, or until `raftyard_cluster_create` lists it. This call then restarts it.
+//
+// Until this call returns, use the node only for `raftyard_node_http`, `raftyard_cluster_create` and a shutdown, which
+// ends the wait with `RAFTYARD_STOPPED`. If the restart fails, the node has stopped. Never call this from a callback.
+raftyard_code raftyard_node_wait_for_id(const struct raftyard_node *node, uint64_t *id);
 
 // Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
 // new name, which need not resolve yet.

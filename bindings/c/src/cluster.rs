@@ -31,7 +31,7 @@ pub const RAFTYARD_NODE_LEAVING: u32 = 2;
 pub extern "C" fn raftyard_cluster_create(node: Option<&Node>, nodes: Text, reply: Reply) -> Code {
     reply.deliver(node, |node| {
         let nodes = parse("nodes", nodes, NodeSpec::parse_list)?;
-        node.with_cluster(|cluster| Ok(cluster.create(nodes).map_ok(ClusterId::get)))
+        node.with_admin_handle(|cluster| Ok(cluster.create(nodes).map_ok(ClusterId::get)))
     })
 }
 

@@ -61,7 +61,7 @@ pub struct Event {
 pub extern "C" fn raftyard_node_subscribe_events(node: Option<&Node>, queue: Option<&Queue>, token: u64) -> Code {
     subscribe(queue, token, || {
         let node = required("node", node)?;
-        let mut events = node.if_running(|| node.requests.events())?;
+        let mut events = node.if_running(|| node.requests().events())?;
         Ok(stream::poll_fn(move |context| events.poll_next(context)).map(|event| {
             Outcome::new(|fields, arena| {
                 let event = Event::new(event, arena);

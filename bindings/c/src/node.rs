@@ -2,7 +2,7 @@
 
 use crate::addresses::Addresses;
 use crate::calls::OpenCalls;
-use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_TIMED_OUT, RAFTYARD_UNSUPPORTED};
+use crate::codes::{Code, RAFTYARD_ENGINE_TIMED_OUT, RAFTYARD_NOT_READY, RAFTYARD_TIMED_OUT, RAFTYARD_UNSUPPORTED};
 use crate::error::{Error, Result, guard, required};
 use crate::options::{GroupTable, Options};
 use crate::outcome::Outcome;
@@ -18,7 +18,7 @@ use crate::{lock, logging};
 use crossbeam_utils::sync::ShardedLock;
 use futures_util::StreamExt;
 use raftyard_cluster::admin::Admin;
-use raftyard_cluster::{Buffers, Cluster};
+use raftyard_cluster::{Buffers, Cluster, PendingCluster};
 use raftyard_node::cores::CoreId;
 use raftyard_node::requests::Handover;
 use raftyard_node::settings::NodeTls;
@@ -32,18 +32,22 @@ use std::time::{Duration, Instant};
 
 /// A shutdown looks this often for requests that were sent concurrently with it.
 const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A thread that waits for the node's id looks this often for that id and for a shutdown.
+const ID_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running node. Any thread can use it.
 pub struct Node {
     /// Sends requests without a lock, also after the shutdown.
-    pub(crate) requests: raftyard_node::Node,
+    requests: raftyard_node::Node,
+    /// Replaces `requests` on a node that has waited for its id.
+    successor: OnceLock<raftyard_node::Node>,
     pub(crate) is_cluster: bool,
     pub(crate) request_timeout: Duration,
     pub(crate) admin: Admin,
     pub(crate) calls: Arc<OpenCalls>,
     pub(crate) group_options: Arc<Mutex<GroupTable>>,
     buffers: Buffers,
-    /// Each request of a cluster reads this, and only the shutdown writes it.
+    /// Each request of a cluster reads this, and only the shutdown and a restart under a new id write it.
     running: ShardedLock<Option<Running>>,
     addresses: Arc<Addresses>,
     port: u16,
@@ -60,6 +64,14 @@ pub struct Node {
 enum Running {
     Groups(raftyard_node::Node),
     Cluster(Box<Cluster>),
+    Waiting(Arc<Waiting>),
+}
+
+/// An empty node that waits for the cluster to choose its id.
+struct Waiting {
+    handle: Cluster,
+    /// The thread that restarts the node under its id takes this, and holds the lock meanwhile.
+    pending: Mutex<Option<PendingCluster>>,
 }
 
 /// Starts a node of a cluster that places, routes, splits and merges its partitions automatically. Set the option
@@ -83,8 +95,14 @@ pub unsafe extern "C" fn raftyard_open_cluster(
         if options.has_group_options {
             return Err(Error::option("a cluster manages its groups; remove the options of groups"));
         }
-        let cluster = Cluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?;
-        Ok(Running::Cluster(Box::new(cluster)))
+
+        let pending = PendingCluster::open(builder, options.cluster.clone(), ForeignPartitions(foreign))?;
+        if !pending.is_waiting() {
+            return Ok(Running::Cluster(Box::new(pending.wait()?)));
+        }
+
+        let handle = pending.handle();
+        Ok(Running::Waiting(Arc::new(Waiting { handle, pending: Mutex::new(Some(pending)) })))
     };
     // SAFETY: the caller passes null or a table.
     unsafe { open(options, callbacks, state, node, start) }
@@ -182,7 +200,24 @@ pub extern "C" fn raftyard_node_port(node: Option<&Node>) -> u16 {
 /// Returns the number of the node's cores, or 0 if `node` is null.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_cores(node: Option<&Node>) -> u16 {
-    node.map_or(0, |node| node.requests.cores())
+    node.map_or(0, |node| node.requests().cores())
+}
+
+/// Blocks until the node runs under its id, and sets `*id`. Call this after `raftyard_open_cluster` with the id 0. A
+/// node that has run before finds its id in its directories. An empty node needs the option `join`, and waits until the
+/// command "add HOST:PORT" runs on a member, or until `raftyard_cluster_create` lists it. This call then restarts it.
+///
+/// Until this call returns, use the node only for `raftyard_node_http`, `raftyard_cluster_create` and a shutdown, which
+/// ends the wait with `RAFTYARD_STOPPED`. If the restart fails, the node has stopped. Never call this from a callback.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_wait_for_id(node: Option<&Node>, id: Option<&mut MaybeUninit<u64>>) -> Code {
+    guard(|| {
+        let node = required("node", node)?;
+        let id = required("id", id)?;
+
+        id.write(node.wait_for_id()?.0);
+        Ok(())
+    })
 }
 
 /// Adds or changes the `HOST:PORT` of another node, for all later connections. This call waits at most a second for a
@@ -244,7 +279,7 @@ pub unsafe extern "C" fn raftyard_node_accept(node: Option<&Node>, core: u16, de
 /// to five seconds for that.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_set_draining(node: Option<&Node>, is_draining: bool) -> Code {
-    guard(|| required("node", node).map(|node| node.requests.set_draining(is_draining)))
+    guard(|| required("node", node).map(|node| node.requests().set_draining(is_draining)))
 }
 
 /// Limits the bandwidth of the snapshots that this node sends, and separately of those that it receives. The limit
@@ -256,7 +291,7 @@ pub extern "C" fn raftyard_node_limit_snapshots(node: Option<&Node>, bytes_per_s
         if bytes_per_second == 0 {
             return Err(Error::argument("bytes_per_second is 0, which would stop all snapshots; pass a higher limit"));
         }
-        node.requests.limit_snapshots(bytes_per_second);
+        node.requests().limit_snapshots(bytes_per_second);
         Ok(())
     })
 }
@@ -315,10 +350,12 @@ unsafe fn open<T: Callbacks>(
             let (started, is_cluster) = match &running {
                 Running::Groups(node) => (node, false),
                 Running::Cluster(cluster) => (cluster.node(), true),
+                Running::Waiting(waiting) => (waiting.handle.node(), true),
             };
             let (unstopped, stopped) = flume::bounded(0);
             Ok(Node {
                 requests: started.detached(),
+                successor: OnceLock::new(),
                 port: started.address().port(),
                 is_cluster,
                 request_timeout: options.cluster.partitions.request_timeout,
@@ -356,6 +393,10 @@ fn for_groups(builder: NodeBuilder, options: &Options, addresses: Arc<Addresses>
 }
 
 impl Node {
+    pub(crate) fn requests(&self) -> &raftyard_node::Node {
+        self.successor.get().unwrap_or(&self.requests)
+    }
+
     /// Returns the node, if the application manages its groups.
     pub(crate) fn groups(&self) -> Result<&raftyard_node::Node> {
         if self.is_cluster {
@@ -377,7 +418,18 @@ impl Node {
             Running::Groups(_) => {
                 Err(Error::new(RAFTYARD_UNSUPPORTED, "this node has no cluster; start it with raftyard_open_cluster"))
             }
+            Running::Waiting(_) => {
+                Err(Error::new(RAFTYARD_NOT_READY, "this node has no id yet; wait for its id first").retryable_if(true))
+            }
         })
+    }
+
+    /// Like `with_cluster`, for the admin handler and `create`, which also work while the node waits for its id.
+    pub(crate) fn with_admin_handle<T>(&self, read: impl FnOnce(&Cluster) -> Result<T>) -> Result<T> {
+        match self.waiting()? {
+            Some(waiting) => read(&waiting.handle),
+            None => self.with_cluster(read),
+        }
     }
 
     /// Waits until the node has stopped, and returns the error of the requests that are still in flight.
@@ -395,14 +447,52 @@ impl Node {
         read(self.running.read().unwrap_or_else(PoisonError::into_inner).as_ref().ok_or_else(Error::stopped)?)
     }
 
+    fn waiting(&self) -> Result<Option<Arc<Waiting>>> {
+        self.while_running(|running| match running {
+            Running::Waiting(waiting) => Ok(Some(Arc::clone(waiting))),
+            Running::Groups(_) | Running::Cluster(_) => Ok(None),
+        })
+    }
+
+    fn wait_for_id(&self) -> Result<NodeId> {
+        while let Some(waiting) = self.waiting()? {
+            let mut pending = lock(&waiting.pending);
+
+            if let Some(offered) = pending.take_if(|pending| !pending.is_waiting()) {
+                self.restart(offered).inspect_err(|_| logging::flush())?;
+            } else {
+                drop(pending);
+                std::thread::sleep(ID_POLL_INTERVAL);
+            }
+        }
+        Ok(self.requests().id())
+    }
+
+    /// Replaces the waiting node with the node under its id, unless a shutdown has started meanwhile.
+    fn restart(&self, offered: PendingCluster) -> Result<()> {
+        let opened = offered.wait();
+
+        let mut running = self.running.write().unwrap_or_else(PoisonError::into_inner);
+        let was_running = running.take().is_some();
+        let cluster = opened?;
+        if !was_running {
+            drop(running);
+            return cluster.shutdown().map_err(Error::from);
+        }
+
+        self.successor.get_or_init(|| cluster.node().detached());
+        *running = Some(Running::Cluster(Box::new(cluster)));
+        Ok(())
+    }
+
     fn hand_over(&self, timeout_us: u64) -> Result<Handover> {
-        self.if_running(|| self.requests.hand_over(Duration::from_micros(timeout_us)))
+        self.if_running(|| self.requests().hand_over(Duration::from_micros(timeout_us)))
     }
 
     fn shut_down(&self) -> Result<()> {
         let stop = || {
             // The node still serves during the handover, whose time does not count towards `engine_close_timeout`.
-            if let Some(handover) = self.requests.due_handover() {
+            if let Some(handover) = self.requests().due_handover() {
                 handover.wait();
             }
 
@@ -411,6 +501,10 @@ impl Node {
             let stopped = running.map_or(Ok(()), |running| match running {
                 Running::Groups(node) => node.shutdown(),
                 Running::Cluster(cluster) => cluster.shutdown(),
+                Running::Waiting(waiting) => {
+                    drop(lock(&waiting.pending).take());
+                    Ok(())
+                }
             });
             self.addresses.end_subscription();
             logging::flush();

@@ -48,7 +48,8 @@ pub extern "C" fn raftyard_version() -> *const c_char {
 
 /// Creates the default options of a node, which are durable. Pass `RAFTYARD_ABI_VERSION` as `abi_version`, so that a
 /// library that is older than your header returns an error. `id` must be above 0, and unique in the cluster. The node
-/// creates `data_dir` for its log, which must be on a disk.
+/// creates `data_dir` for its log, which must be on a disk. A cluster also accepts the id 0, and then chooses the id:
+/// see `raftyard_node_wait_for_id`.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_options_new(
     abi_version: u32,

@@ -84,7 +84,9 @@ pub struct Comparison {
 /// Sets `groups` to the status of this one group.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_group_status(node: Option<&Node>, group: u64, reply: Reply) -> Code {
-    reply.deliver(node, |node| Ok(node.requests.group(GroupId(group)).status().map_ok(|status| statuses(vec![status]))))
+    reply.deliver(node, |node| {
+        Ok(node.requests().group(GroupId(group)).status().map_ok(|status| statuses(vec![status])))
+    })
 }
 
 /// Compares the checksums of all replicas at one log position, and waits for up to `timeout_us` microseconds for them.
@@ -103,7 +105,8 @@ pub extern "C" fn raftyard_group_verify(node: Option<&Node>, group: u64, timeout
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_statuses(node: Option<&Node>, only_unhealthy: bool, reply: Reply) -> Code {
     reply.deliver(node, |node| {
-        Ok(if only_unhealthy { node.requests.unhealthy_groups() } else { node.requests.statuses() }.map_ok(statuses))
+        Ok(if only_unhealthy { node.requests().unhealthy_groups() } else { node.requests().statuses() }
+            .map_ok(statuses))
     })
 }
 
@@ -155,13 +158,13 @@ fn respond(
 ) -> Result<BoxFuture<'static, HttpResponse>> {
     if node.is_cluster {
         let request = HttpRequest::new(method, path, body).with_authorization(authorization);
-        let response = node.with_cluster(|cluster| Ok(node.admin.respond(cluster, request)))?;
+        let response = node.with_admin_handle(|cluster| Ok(node.admin.respond(cluster, request)))?;
         return Ok(response.map(|response| (response.status, response.content_type, response.body)).boxed());
     }
     node.if_running(|| ())?;
-    let (id, path, is_get) = (node.requests.id(), path.to_owned(), matches!(method, "GET" | "HEAD"));
+    let (id, path, is_get) = (node.requests().id(), path.to_owned(), matches!(method, "GET" | "HEAD"));
     let text = |status, text: &str| (status, "text/plain; charset=utf-8", format!("{text}\n"));
-    let document = node.requests.health().map_ok(move |health| metrics::respond(id, &health, &path));
+    let document = node.requests().health().map_ok(move |health| metrics::respond(id, &health, &path));
     let response = document.map(move |document| match document {
         Ok(Some(document)) if is_get => (200, document.content_type, document.body),
         Ok(Some(_)) => text(405, "use GET for this path"),

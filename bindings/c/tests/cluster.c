@@ -259,6 +259,26 @@ static void a_cluster_splits_merges_grows_restarts_and_is_restored(void) {
     raftyard_node_free(second);
 }
 
+static void an_empty_node_gets_its_id_from_the_cluster(void) {
+    static database states[2];
+    raftyard_node *member = start(1, 1, &states[0]);
+    raftyard_node *added = open_node(0, 1, &states[1]);
+    raftyard_bytes a = raftyard_text("a");
+    FAILS(raftyard_cluster_propose(added, a, a, keep()), RAFTYARD_NOT_READY, "no id");
+
+    FORMAT(command, "add %s", address_of(0));
+    OK(raftyard_cluster_command(member, command, keep()));
+    uint64_t id;
+    OK(raftyard_node_wait_for_id(added, &id));
+    CHECK(id == 2);
+    OK(raftyard_cluster_propose_exactly_once(added, a, a, keep()));
+    OK(raftyard_node_statuses(added, false, keep()));
+
+    raftyard_node_free(added);
+    CHECK(states[1].releases == 1);
+    raftyard_node_free(member);
+}
+
 static void scans_and_deletions_cross_partitions(void) {
     static database state;
     raftyard_node *node = start(1, 1, &state);
@@ -519,6 +539,7 @@ int main(void) {
     OK(raftyard_staging_new("staging", &staging));
     RUN(the_kit_accepts_the_store_unless_it_never_clears);
     RUN(a_cluster_splits_merges_grows_restarts_and_is_restored);
+    RUN(an_empty_node_gets_its_id_from_the_cluster);
     RUN(scans_and_deletions_cross_partitions);
     RUN(a_backup_is_streamed_and_its_stream_is_always_released);
     RUN(a_cluster_is_rebuilt_from_a_stopped_node);

@@ -2,6 +2,7 @@
 #include "script_store.hpp"
 
 #include <fstream>
+#include <future>
 
 namespace {
 
@@ -193,6 +194,19 @@ TEST_F(Clusters, TheStatusShowsTheEffectsOfMaintenanceCalls) {
     EXPECT_TRUE(status->cluster->nodes[0]->is_in_maintenance);
     EXPECT_EQ(status->cluster->replicas, 2U);
     EXPECT_EQ(status->cluster->settings->fill_percent_max, 100U);
+}
+
+TEST_F(Clusters, ANodeThatWaitsForItsIdServesProbesUntilItsShutdown) {
+    Options settings(0, local.directory(1) + "/log");
+    settings.set("listen", local.address(1)).set("join", local.address(2));
+    settings.set("pin", "false").set("segment_bytes", "8MiB");
+    Cluster cluster(settings, std::make_shared<KeyValueStore>(local.directory(1) + "/data"));
+    auto wait = std::async(std::launch::async, [&] { return error_of([&] { cluster.wait_for_id(); }).code; });
+
+    EXPECT_EQ(cluster.http("GET", "/livez")->number, 200U);
+    EXPECT_EQ(cluster.http("GET", "/readyz")->number, 503U);
+    cluster.shutdown();
+    EXPECT_EQ(wait.get(), RAFTYARD_STOPPED);
 }
 
 TEST_F(Clusters, ANodeOutsideOfAClusterReportsThatAsAProblem) {

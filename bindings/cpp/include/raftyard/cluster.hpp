@@ -15,6 +15,14 @@ public:
     Cluster(const Options &options, std::shared_ptr<PartitionStore> store)
         : BasicNode(detail::open_cluster(options.handle(), store), detail::shutdown_announcer(store)) {}
 
+    // With the id 0 in the options, the cluster chooses the id. This blocks until the node runs under that id. Until
+    // then, use only `http`, `create` and `shutdown`. See raftyard_node_wait_for_id.
+    uint64_t wait_for_id() const {
+        uint64_t id = 0;
+        detail::check(raftyard_node_wait_for_id(handle(), &id));
+        return id;
+    }
+
     // Commands and queries. Any node accepts them for any key.
     template <class Reply = Wait> auto propose(std::string_view key, std::string_view command, Reply reply = {}) const {
         return reply.send(raftyard_cluster_propose, handle(), bytes(key), bytes(command));
