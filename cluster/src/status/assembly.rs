@@ -64,7 +64,6 @@ impl ClusterStatus {
             is_partial: false,
             has_diagnoses: false,
             full: Vec::new(),
-            full_count: 0,
         }
     }
 
@@ -95,11 +94,7 @@ impl ClusterStatus {
         sources.describe_catalog(&mut self.catalog);
         self.add_up_replicas();
 
-        for report in survey.iter().flat_map(|survey| survey.reports.values()) {
-            self.full.extend(&report.fields.full);
-            self.full_count = self.full_count.saturating_add(report.fields.full_count);
-        }
-        self.full.sort_unstable();
+        self.full = survey.into_iter().flat_map(|survey| &survey.full).copied().collect();
         for partition in &mut self.partitions {
             partition.is_full = self.full.binary_search(&partition.descriptor.group).is_ok();
         }

@@ -82,9 +82,8 @@ pub struct ClusterStatus {
     pub is_partial: bool,
     /// Whether the catalog's leader has replied with its diagnoses.
     has_diagnoses: bool,
-    /// Some of the partitions that are full, and the number of all of them.
+    /// The partitions that are full, in ascending order.
     full: Vec<GroupId>,
-    full_count: usize,
 }
 
 /// The group that stores the lists of the nodes and the partitions. Without it, the partitions keep serving, but the

@@ -310,11 +310,11 @@ fn of_full_partitions(status: &ClusterStatus) -> Option<ClusterProblem> {
     let text = match status.full[..] {
         [] => return None,
         [group] => format!("Partition {group} is full, and serves only reads and deletions."),
-        _ => format!("{} are full, and serve only reads and deletions.", counted(status.full_count, "partition")),
+        _ => format!("{} are full, and serve only reads and deletions.", counted(status.full.len(), "partition")),
     };
 
     let problem = ClusterProblem::new(ProblemKind::Full, &text, remedies::SPACE);
-    Some(ClusterProblem { count: status.full_count, ..problem.with_groups(status.full.iter().copied()) })
+    Some(problem.with_groups(status.full.iter().copied()))
 }
 
 fn of_partitions(status: &ClusterStatus) -> Vec<ClusterProblem> {

@@ -1,10 +1,11 @@
 //! What the status page shows of a cluster that changes, and the command `split`.
 
+use crate::faulty::FaultyStore;
 use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, join_config};
-use raftyard_cluster::Cluster;
 use raftyard_cluster::admin::{Admin, HttpRequest, HttpResponse};
 use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, Space};
 use raftyard_node::NodeId;
 use std::time::Duration;
 
@@ -74,6 +75,26 @@ fn a_node_without_a_cluster_shows_complete_commands() {
     let (_, main) = page.split_once("<main>").unwrap();
     assert!(main.contains("raftyard partitions <span data-address>ADMIN</span> create 7 "), "{main}");
     assert!(!main.split("</main>").next().unwrap().contains('`'), "{main}");
+}
+
+#[test]
+fn every_full_partition_of_a_leader_is_marked() {
+    let simulation = &Simulation::default();
+    let mut config = config(1, "");
+    config.initial_splits = (1..70).map(|number| format!("{number:02}").into()).collect();
+    config.merge_bytes = 0;
+    config.replicas = 1;
+
+    let store = FaultyStore::default();
+    let node = simulation.open(1, &config, &store);
+    simulation.settled(&node, "the start", |status| status.format == 4);
+    store.faults().space = Some(Space::new(10 << 30, 500 << 20));
+    wait_for_text(simulation, &node, "70 partitions are full");
+
+    let page = respond(simulation, &node, HttpRequest::new("GET", "/?key=69", b"")).body;
+    let (_, found) = page.split_once(r#"<section id="found""#).unwrap();
+    let (found, _) = found.split_once("</section>").unwrap();
+    assert!(found.contains(">full</span>"), "{found}");
 }
 
 #[test]

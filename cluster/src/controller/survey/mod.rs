@@ -57,6 +57,7 @@ pub(crate) struct Survey {
     pub(crate) observations: Observations,
     /// The partitions that are too large, and whose leaders find no key at which to split them.
     pub(crate) unsplittable: BTreeSet<GroupId>,
+    pub(crate) full: BTreeSet<GroupId>,
     pub(crate) lagging: LaggingVoters,
     /// The requests per second of the groups that are not idle, by their leader.
     pub(crate) loads: OrderedMap<(GroupId, NodeId), u64>,
@@ -89,9 +90,8 @@ pub(crate) struct NodeReport {
 #[serde(default)]
 pub(crate) struct ReportFields {
     pub(crate) backups: Vec<BackupEvent>,
-    /// The first of the full partitions that the node leads, and the number of all of them.
-    pub(crate) full: Vec<GroupId>,
-    pub(crate) full_count: usize,
+    /// The full partitions among the groups of a [`Page`]. Unlike the other fields, it is set on every page.
+    full: Vec<GroupId>,
 }
 
 /// The voters that run, but are behind in their logs or in applying them.
@@ -132,6 +132,7 @@ struct Extension {
 struct Led {
     rows: Vec<(GroupId, Vec<NodeId>)>,
     unsplittable: Vec<GroupId>,
+    full: Vec<GroupId>,
     lagging: LaggingVoters,
     report: Option<NodeReport>,
     loads: Vec<((GroupId, NodeId), u64)>,
@@ -183,6 +184,7 @@ pub(super) async fn take_survey(
 
     let loads = led.iter().flat_map(|led| &led.loads).copied().collect();
     let unsplittable = led.iter().flat_map(|led| &led.unsplittable).copied().collect();
+    let full = led.iter().flat_map(|led| &led.full).copied().collect();
     let rows = nodes.iter().zip(led).flat_map(|(node, led)| led.rows.into_iter().map(move |row| (*node, row)));
     let mut rows: Vec<_> = rows.collect();
 
@@ -194,6 +196,7 @@ pub(super) async fn take_survey(
         quarantined,
         observations,
         unsplittable,
+        full,
         lagging,
         loads,
         reports,
@@ -245,7 +248,8 @@ async fn ask_for_led(network: &Network, node: NodeId) -> Led {
             return led;
         };
 
-        let Extension { unsplittable, lagging, report, loads, report_fields: Tagged(fields) } = extension;
+        let Extension { unsplittable, lagging, report, loads, report_fields: Tagged(mut fields) } = extension;
+        led.full.append(&mut fields.full);
         led.loads.extend(loads.into_iter().map(|(group, load)| ((group, node), load)));
         led.report = led.report.or(report.map(|report| NodeReport { fields, ..report }));
         led.rows.extend(rows);
@@ -290,7 +294,10 @@ pub(super) async fn list_led(
     let loads = loads.filter(|(_, load)| *load > 0).collect();
 
     let mut report = is_first.then(report);
-    let fields = report.as_mut().map(|report| std::mem::take(&mut report.fields)).unwrap_or_default();
+    let mut fields = report.as_mut().map(|report| std::mem::take(&mut report.fields)).unwrap_or_default();
+
+    let is_full = |group: &GroupId| local.partitions().get(*group).is_some_and(|row| row.record.is_full);
+    fields.full = rows.iter().map(|(group, _)| *group).filter(is_full).collect();
 
     let page: Page = (rows, led.peek().is_some());
     let extension = Extension { unsplittable, lagging, report, loads, report_fields: Tagged(fields) };

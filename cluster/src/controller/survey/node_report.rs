@@ -11,7 +11,7 @@ use crate::vitals::Vitals;
 use raftyard_node::{GroupId, Node};
 use std::sync::Arc;
 
-/// Maximum number of jobs, of full partitions, and of copies in each stage, that a report lists.
+/// Maximum number of jobs, and of copies in each stage, that a report lists.
 const LISTED_MAX: usize = 64;
 
 pub(in crate::controller) struct NodeReporter {
@@ -43,7 +43,6 @@ impl NodeReporter {
     pub(in crate::controller) fn report(&self) -> NodeReport {
         let Vitals { storage, space, .. } = self.watchdog.vitals();
         let backups = self.catalog.view().history.backups(self.catalog.context().now());
-        let full = self.full_leaders();
 
         NodeReport {
             release: env!("CARGO_PKG_VERSION").to_owned(),
@@ -55,15 +54,8 @@ impl NodeReporter {
             receiving: self.local.received_bytes().into_iter().take(LISTED_MAX).collect(),
             installed: self.learners_with_data(),
             jobs: (self.list_jobs)().into_iter().take(LISTED_MAX).collect(),
-            fields: ReportFields { backups, full_count: full.len(), full: full.into_iter().take(LISTED_MAX).collect() },
+            fields: ReportFields { backups, ..ReportFields::default() },
         }
-    }
-
-    fn full_leaders(&self) -> Vec<GroupId> {
-        let partitions = self.local.partitions();
-        let is_full = |group: &GroupId| partitions.get(*group).is_some_and(|row| row.record.is_full);
-
-        self.local.activities().led().into_iter().filter(is_full).collect()
     }
 
     fn learners_with_data(&self) -> Vec<GroupId> {
