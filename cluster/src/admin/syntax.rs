@@ -134,6 +134,7 @@ impl Command {
             _ if name != "help" && arguments.iter().any(|word| word.starts_with("--")) => {
                 Err(format!("the node's only flags are --json, --dry-run and --yes; write the command as: {usage}"))
             }
+            ("split", [key]) => keys::parse(key).map(Command::Split),
             ("split", [_, _, ..]) => Err(format!(r"write a space in a key as \x20, and the command as: {usage}")),
             ("set", [_, ..]) => settings::parse(&arguments.join(" ")).map(Command::Set),
             _ => Command::from_words(&name, arguments).ok_or_else(|| format!("write the command as: {usage}")),
@@ -170,7 +171,6 @@ impl Command {
             ("settings", []) => Command::Settings,
             ("balancing", [switch]) => Command::PauseBalancing(choice(switch, "pause", "resume")?),
             ("keep", [partition, switch]) => Command::Keep(group(partition)?, choice(switch, "on", "off")?),
-            ("split", [key]) => Command::Split(keys::unescape(key.as_bytes())),
             ("merge", [partition]) => Command::Merge(group(partition)?),
             ("verify", [] | ["all"]) => Command::Verify(None),
             ("verify", [partition]) => Command::Verify(Some(group(partition)?)),

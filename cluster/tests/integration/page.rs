@@ -106,6 +106,10 @@ fn the_command_split_creates_a_boundary_once() {
     let steps = [
         (0, "split", 400, "split KEY"),
         (0, "split a b", 400, "split KEY"),
+        (0, r"split a\x2", 400, "invalid escape"),
+        (0, r"split a\q", 400, "invalid escape"),
+        (0, r"split a\", 400, "invalid escape"),
+        (0, r"split a\\q --dry-run", 200, "dry run"),
         (0, "split m --dry-run", 200, "dry run"),
         (0, r"split a\x20\xff", 200, "partition 2 was split"),
         (1, r#"split "a\x20\xff" --json"#, 200, "already starts"),
