@@ -6,7 +6,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-(($#)) || set -- c cpp go
+(($#)) || set -- go cpp c
 for language in "$@"; do
     if [[ ! $language =~ ^(c|cpp|go)$ ]]; then
         echo "usage: bindings/test.sh [c|cpp|go]..." >&2
@@ -24,8 +24,18 @@ RAFTYARD_ARCHIVE=$archive bindings/install.sh "$prefix" >/dev/null
 # The logs need a filesystem with direct I/O, which /tmp may not be.
 export PKG_CONFIG_PATH=$prefix/lib/pkgconfig CMAKE_PREFIX_PATH=$prefix TMPDIR=$PWD/target/bindings/tmp
 mkdir -p "$TMPDIR"
-for language in "$@"; do
-    began=$SECONDS
-    bash "bindings/$language/test.sh"
-    echo "== the tests of bindings/$language have passed in $((SECONDS - began)) s"
-done
+
+# Each language leaves a CPU idle for much of its time, so two of them run at once. The output appears when one ends.
+test_language() {
+    local log=target/bindings/$1.log began=$SECONDS result=passed
+
+    echo "== testing bindings/$1, with the output in $log"
+    bash "bindings/$1/test.sh" >"$log" 2>&1 || result=failed
+    cat "$log"
+
+    echo "== the tests of bindings/$1 have $result in $((SECONDS - began)) s"
+    [[ $result == passed ]]
+}
+export -f test_language
+# shellcheck disable=SC2016 # The new shell expands the argument.
+printf '%s\n' "$@" | xargs --max-procs 2 --max-args 1 bash -c 'test_language "$1"' -

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs all CI checks: formatting, lints, tests, documentation, and the main feature combinations. With --all-builds, it also
-# checks the other feature combinations, the other platforms and the beacon's planted bugs.
+# checks the other feature combinations, the other platforms and the planted bugs.
 # A check that needs a missing tool is skipped with a message. If CI is set, the script fails instead.
 # Usage: scripts/ci.sh [--all-builds]
 set -euo pipefail
@@ -36,20 +36,23 @@ run_ignored_tests() {
 # These checks have their own target directories, and none of them depends on timing.
 run_independent_checks() {
     step bash scripts/checks/lint.sh
-    # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
-    step bash scripts/simulator/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253,260,263 0..2000
+    # Optimising the library takes minutes, so one build serves the instruction counts and the simulator.
+    local built=target/optimised/release
+    step cargo build --release --locked --target-dir target/optimised --no-default-features \
+        -p raftyard-benches --bin turns -p raftyard-sim --bin raftyard-sim
     # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
-    step nice -n 19 bash scripts/checks/instructions.sh
-    step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000
-    step nice -n 19 target/planted/release/raftyard-sim sim --partitions --seeds 0..100
-    step nice -n 19 target/planted/release/raftyard-sim sim --corruption --seeds 0..60
-    step nice -n 19 target/planted/release/raftyard-sim sim --load --seeds 0..200
-    step nice -n 19 target/planted/release/raftyard-sim sim --recovery --seeds 0..40
-    step nice -n 19 target/planted/release/raftyard-sim sim --compare --seeds 1000..1100
+    TURNS=$built/turns step nice -n 19 bash scripts/checks/instructions.sh
+    step nice -n 19 "$built/raftyard-sim" sim --seeds 0..1000
+    step nice -n 19 "$built/raftyard-sim" sim --partitions --seeds 0..100
+    step nice -n 19 "$built/raftyard-sim" sim --corruption --seeds 0..60
+    step nice -n 19 "$built/raftyard-sim" sim --load --seeds 0..200
+    step nice -n 19 "$built/raftyard-sim" sim --recovery --seeds 0..40
+    step nice -n 19 "$built/raftyard-sim" sim --compare --seeds 1000..1100
 }
 
 # Each of these builds compiles the workspace again, which does not fit into the time that CI has on two cores.
 check_other_builds() {
+    step bash scripts/simulator/bugs.sh 1,3,4,5,170,171,180,184,188,192,221,223,250,251,252,253,260,263 0..2000
     step bash scripts/simulator/bugs.sh beacon
     # The synchronous core, without the executor that drives it.
     step cargo check -p raftyard-runtime --no-default-features --locked

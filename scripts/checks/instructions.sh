@@ -3,6 +3,7 @@
 # benches/turns/instructions.txt by more than the margin. The counts are reproducible on a busy host; the margin allows for
 # other C libraries and processors. Another compiler or architecture may need new numbers.
 # Each profile is kept for callgrind_annotate, as target/instructions/PATH-OPERATION-GROUPS.out.
+# TURNS names a release build of benches/turns to use instead of a new build.
 # Usage: scripts/checks/instructions.sh [--update] [PATH...]    (--update rewrites the file; the default is all paths)
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -23,7 +24,11 @@ if ! command -v valgrind >/dev/null; then
     exit 2
 fi
 
-cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
+turns=${TURNS:-target/instructions/release/turns}
+if [[ ! -v TURNS ]]; then
+    cargo build --release --locked -p raftyard-benches --no-default-features --bin turns --target-dir target/instructions
+fi
+mkdir -p target/instructions
 
 failed=0
 printf '%-11s%-12s%8s%12s%12s%10s\n' path "" groups committed counted change
@@ -32,7 +37,7 @@ while read -r path operation groups expected; do
     out=target/instructions/$path-$operation-$groups.out heartbeats=0
     [[ $operation != heartbeats ]] || heartbeats=$times
     valgrind -q --tool=callgrind --toggle-collect="turns::measured_$operation*" --callgrind-out-file="$out" \
-        target/instructions/release/turns --path "$path" --groups "$groups" --writes "$times" --heartbeats "$heartbeats" >/dev/null
+        "$turns" --path "$path" --groups "$groups" --writes "$times" --heartbeats "$heartbeats" >/dev/null
     counted=$(($(sed -n 's/^totals: //p' "$out") / times))
     change=$(awk "BEGIN { print ($counted / $expected - 1) * 100 }")
     printf '%-11s%-12s%8d%12d%12d%+8.1f %%\n' "$path" "$operation" "$groups" "$expected" "$counted" "$change"

@@ -23,6 +23,9 @@ mod world;
 
 pub use coverage::{CLASSES, Coverage, STORE_CLASSES};
 pub use drills::drill_name;
-pub use partitions::{CONSISTENCY_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES};
+pub use partitions::{
+    CONSISTENCY_CLASSES, CORRUPTION_CLASSES, LOAD_CLASSES, PARTITION_CLASSES, RECOVERY_CLASSES,
+    lose_power_as_new_only_voter,
+};
 pub use schedule::{Report, Violation, run, run_corruption, run_drill, run_load, run_partitions, run_recovery};
 pub use shortcuts::compare_shortcuts;

@@ -1,6 +1,9 @@
 //! Runs a small number of simulator schedules. `scripts/simulator/sim.sh` runs many more.
 
-use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_corruption, run_drill, run_load, run_partitions};
+use raftyard_sim::{
+    Coverage, Report, compare_shortcuts, lose_power_as_new_only_voter, run, run_corruption, run_drill, run_load,
+    run_partitions,
+};
 use std::ops::Range;
 
 /// Runs the seeds on two threads, and panics on the first violation.
@@ -85,6 +88,12 @@ fn no_write_is_lost_if_nodes_start_with_empty_volumes_or_an_old_copy() {
         let report = run_partitions(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
         assert!(report.coverage.count(class) > 0, "never hit: {class}");
     }
+}
+
+#[test]
+fn a_replica_that_only_its_log_makes_the_only_voter_starts_closed_and_then_serves() {
+    let is_store_older = |seed| lose_power_as_new_only_voter(seed).unwrap_or_else(|error| panic!("{error}"));
+    assert!((0..20).any(is_store_older));
 }
 
 /// CI runs many more of these schedules with the optimised build.
