@@ -39,7 +39,7 @@
 
 // The version of this header. It rises when a release adds something. A library supports all headers up to its own
 // version.
-#define RAFTYARD_ABI_VERSION 2
+#define RAFTYARD_ABI_VERSION 3
 
 // The member votes.
 #define RAFTYARD_MEMBER_VOTER 0

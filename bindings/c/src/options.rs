@@ -14,7 +14,7 @@ use std::mem::MaybeUninit;
 
 /// The version of this header. It rises when a release adds something. A library supports all headers up to its own
 /// version.
-pub const RAFTYARD_ABI_VERSION: u32 = 2;
+pub const RAFTYARD_ABI_VERSION: u32 = 3;
 
 /// C and C++ code expects the stack that a thread gets by default on Linux.
 const STACK_BYTES: usize = 8 << 20;
