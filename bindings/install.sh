@@ -1,11 +1,17 @@
 #!/usr/bin/env bash
 # Builds libraftyard, and installs it with the C and C++ headers and the files for pkg-config and CMake.
-# Usage: bindings/install.sh [PREFIX]    (default: /usr/local)
+# Usage: bindings/install.sh [--relocatable] [PREFIX]    (default: /usr/local)
+# With --relocatable, no file names the prefix, so the directory can be moved.
 # DESTDIR stages the files for a package. RAFTYARD_ARCHIVE names a libraftyard_c.a to use instead of a new release build.
 set -euo pipefail
 
+is_relocatable=false
+if [[ ${1:-} == --relocatable ]]; then
+    is_relocatable=true
+    shift
+fi
 if (($# > 1)) || [[ ${1:-} == -* ]]; then
-    echo "usage: $0 [PREFIX]    (default: /usr/local)" >&2
+    echo "usage: $0 [--relocatable] [PREFIX]    (default: /usr/local)" >&2
     [[ $1 == -h || $1 == --help ]] && exit 0 || exit 2
 fi
 bindings=$(dirname "$(realpath "$0")")
@@ -56,11 +62,20 @@ endif()
 if(PACKAGE_FIND_VERSION VERSION_EQUAL PACKAGE_VERSION)
     set(PACKAGE_VERSION_EXACT TRUE)
 endif()
+# CMake prints this text for a package that it has rejected.
+if(NOT PACKAGE_VERSION_COMPATIBLE)
+    string(APPEND PACKAGE_VERSION " (install raftyard \${PACKAGE_FIND_VERSION} or later, and add it to CMAKE_PREFIX_PATH)")
+endif()
 END
 
+# A fixed prefix is the default, because it gives programs a run path that does not lead through lib/pkgconfig.
+pkg_config_prefix=${prefix// /\\ }
+if $is_relocatable; then
+    pkg_config_prefix="\${pcfiledir}/../.."
+fi
 write_pkg_config() {
     cat >"$root/lib/pkgconfig/$1.pc" <<END
-prefix=${prefix// /\\ }
+prefix=$pkg_config_prefix
 libdir=\${prefix}/lib
 includedir=\${prefix}/include
 

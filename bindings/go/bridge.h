@@ -1,7 +1,19 @@
 // Turns every callback of the library into a call of one function that the Go package exports.
 #pragma once
 
+// The module of a release contains its library. The files of a checkout use an installed library.
+#ifdef RAFTYARD_BUNDLED
+#include "bundled.h"
+#if !__has_include("libraftyard.a")
+#error "libraftyard.a is missing from this copy of the module; run go mod vendor again, and commit that file too"
+#endif
+#else
 #include <raftyard.h>
+#endif
+
+#if RAFTYARD_ABI_VERSION < 3
+#error "the installed libraftyard is older than this Go module; install the same release, and set PKG_CONFIG_PATH to it"
+#endif
 
 typedef enum {
     OP_ACCEPTED,

@@ -1,5 +1,6 @@
-// Package raftyard hosts very many Raft groups on one node. It needs cgo and libraftyard. docs/library/go.md describes
-// the installation and has a complete program, and docs/library/engine-contract.md has the rules for your storage.
+// Package raftyard hosts very many Raft groups on one node. It needs cgo and libraftyard, which the module of a release
+// contains. docs/library/go.md describes the installation and has a complete program, and
+// docs/library/engine-contract.md has the rules for your storage.
 //
 // Start a node with [OpenCluster] for an ordered key space that is partitioned automatically. To manage the groups
 // yourself, use [OpenStore] with one database for all groups, or [OpenEngines] with separate data for each group.

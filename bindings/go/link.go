@@ -3,7 +3,7 @@ package raftyard
 // #cgo CFLAGS: -std=gnu23
 // #cgo !raftyard_static pkg-config: raftyard
 // #cgo raftyard_static pkg-config: raftyard-static
-// #include <raftyard.h>
+// #include "bridge.h"
 import "C"
 
 // Version returns the release of the linked library, such as "1.2.3".
