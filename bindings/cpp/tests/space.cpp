@@ -117,6 +117,33 @@ TEST_F(DiskSpace, TheLargestCompactionAndTheTrashFitIntoTheReserveOfASmallDisk) 
     EXPECT_LT(level_zero + used.max_bytes_for_level_base + trash, FREE_BYTES);
 }
 
+TEST_F(DiskSpace, WritesSlowDownBeforeTheyStopOnEveryDisk) {
+    for (uint64_t mib : {340U, 4096U, 10'240U, 20'480U, 1'000'000U}) {
+        rocksdb::Options tuning;
+        rocks::detail::limit_to_disk(tuning, mib << 20);
+
+        EXPECT_GT(tuning.level0_slowdown_writes_trigger, tuning.level0_file_num_compaction_trigger) << mib;
+        EXPECT_GE(tuning.level0_stop_writes_trigger, tuning.level0_slowdown_writes_trigger + 2) << mib;
+    }
+}
+
+TEST_F(DiskSpace, CompactionsStayLimitedOnASmallDiskWhileNoneIsDue) {
+    constexpr uint64_t CAPACITY = 340 << 20;
+
+    rocksdb::Options tuning;
+    rocks::detail::limit_to_disk(tuning, CAPACITY);
+    rocks::detail::Pacer pacer(tuning, CAPACITY);
+
+    ScriptStore store(local.directory(1), tuning);
+    for (int table = 1; table < tuning.level0_file_num_compaction_trigger; ++table) {
+        store.put({{"a", "1"}});
+        ASSERT_TRUE(store.db().Flush({}).ok());
+    }
+
+    pacer.adapt_rates(store.db(), store.db().DefaultColumnFamily());
+    EXPECT_TRUE(tuning.rate_limiter->IsRateLimited(rocksdb::RateLimiter::OpType::kRead));
+}
+
 // While it is full, an append writes half of its data and fails.
 struct SmallDisk : rocksdb::FileSystemWrapper {
     struct File : rocksdb::FSWritableFileOwnerWrapper {

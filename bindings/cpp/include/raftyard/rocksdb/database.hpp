@@ -71,10 +71,13 @@ inline void limit_to_disk(rocksdb::Options &options, uint64_t capacity) {
 
     // After scattered writes, one compaction takes all of level 0, whatever that limit is.
     uint64_t fitting_tables = compaction_bytes / std::max<uint64_t>(options.write_buffer_size, 1);
-    int tables_max = static_cast<int>(std::min<uint64_t>(fitting_tables, INT_MAX));
-    tables_max = std::max(tables_max, options.level0_file_num_compaction_trigger);
-    options.level0_slowdown_writes_trigger = std::min(options.level0_slowdown_writes_trigger, tables_max);
-    options.level0_stop_writes_trigger = std::min(options.level0_stop_writes_trigger, tables_max);
+    int stop_max = static_cast<int>(std::min<uint64_t>(fitting_tables, INT_MAX));
+    stop_max = std::max(stop_max, options.level0_file_num_compaction_trigger);
+    options.level0_stop_writes_trigger = std::min(options.level0_stop_writes_trigger, stop_max);
+
+    // Without a slowdown before the stop, a batch would wait for a whole compaction, and the store could look hung.
+    int slowdown_max = std::max(stop_max - stop_max / 4, options.level0_file_num_compaction_trigger);
+    options.level0_slowdown_writes_trigger = std::min(options.level0_slowdown_writes_trigger, slowdown_max);
 }
 
 // If the fsync of the manifest fails, an ingestion deletes its tables although the manifest may list them, and the

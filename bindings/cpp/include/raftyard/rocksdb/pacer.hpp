@@ -60,7 +60,11 @@ private:
     // Whether the compactions are at least halfway to slowing down the writes, or have much work left.
     static bool is_lagging(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
         rocksdb::Options options = db.GetOptions(family);
-        if (level_zero_tables(db, family) >= options.level0_slowdown_writes_trigger / 2) return true;
+
+        // An idle store keeps any number of tables below the compaction trigger.
+        int lagging_tables =
+            std::max(options.level0_slowdown_writes_trigger / 2, options.level0_file_num_compaction_trigger);
+        if (level_zero_tables(db, family) >= lagging_tables) return true;
 
         uint64_t pending = property(db, family, rocksdb::DB::Properties::kEstimatePendingCompactionBytes);
         uint64_t slowdown = options.soft_pending_compaction_bytes_limit;
