@@ -260,6 +260,15 @@ impl Judge {
         has_backlog && evidence.now < since + evidence.down_after * BUSY_FACTOR
     }
 
+    /// Whether a replica that waits for a snapshot cannot get it, because outdated data fills its node. Such a replica
+    /// still responds to its leader. A node counts as full only for a while after each attempt.
+    fn is_crowded_out(&self, node: NodeId, group: GroupId, fresh: &Fresh<'_>, now: Duration) -> bool {
+        fresh.get(&node).is_some_and(|vitals| {
+            let is_rejected = vitals.storage == NodeCondition::Full || self.is_given_up(node, group, now);
+            is_rejected && vitals.outdated_bytes > 0
+        })
+    }
+
     fn collect_complaints(&mut self, fresh: &Fresh<'_>, evidence: Evidence<'_>) {
         let now = evidence.now;
         let (mut current, mut behind) = (Vec::new(), OrderedMap::<NodeId, u64>::new());
@@ -280,6 +289,12 @@ impl Judge {
 
                 current.push(Complaint::Awaited(node, group));
                 if !is_excused || self.is_given_up(node, group, now) {
+                    current.push(Complaint::Unresponsive(node, group));
+                }
+            }
+
+            for &(node, group) in &vitals.progress.filling {
+                if is_witness(&node) && self.is_crowded_out(node, group, fresh, now) {
                     current.push(Complaint::Unresponsive(node, group));
                 }
             }

@@ -192,6 +192,27 @@ fn a_single_replica_that_stays_unresponsive_is_given_up() {
 }
 
 #[test]
+fn a_replica_whose_snapshots_do_not_fit_beside_outdated_data_is_given_up() {
+    let mut rig = Rig::new();
+    rig.node(1).progress.filling = vec![(NodeId(5), GroupId(7))];
+    rig.node(5).outdated_bytes = 1 << 30;
+    assert!(rig.run(20).hosts[4].broken.is_empty(), "the snapshot may still fit");
+
+    rig.node(5).storage = NodeCondition::Full;
+    rig.node(5).outdated_bytes = 0;
+    assert!(rig.run(20).hosts[4].broken.is_empty(), "a new copy would free nothing");
+
+    rig.node(5).outdated_bytes = 1 << 30;
+    assert_eq!(rig.run(7).hosts[4].broken, [GroupId(7)].into());
+
+    rig.node(5).storage = NodeCondition::Healthy;
+    assert_eq!(rig.run(3).hosts[4].broken, [GroupId(7)].into(), "the leader waits before its next attempt");
+
+    rig.node(1).progress.filling.clear();
+    assert!(rig.run(1).hosts[4].broken.is_empty(), "the snapshot has arrived");
+}
+
+#[test]
 fn a_replica_is_not_given_up_while_it_may_wait_for_its_busy_store() {
     let mut rig = Rig::new();
     rig.node(1).unresponsive = vec![(NodeId(5), GroupId(7))];

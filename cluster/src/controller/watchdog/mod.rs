@@ -323,7 +323,8 @@ impl Watchdog {
         let own = self.context.node_id();
         let is_low = self.space.measured().is_some_and(|space| space.is_low());
         let is_troubled = self.catalog.view().is_troubled(own);
-        let has_stopped = is_troubled || !self.faults.broken(1).is_empty();
+        let rejects_snapshots = self.storage_condition().0 == NodeCondition::Full;
+        let has_stopped = is_troubled || rejects_snapshots || !self.faults.broken(1).is_empty();
         if !is_low || !has_stopped {
             return None;
         }
