@@ -62,6 +62,9 @@ pub(super) fn choose_nodes(entry: &Entry, need: Need, situation: Situation<'_>) 
         return Err(OperationState::Outage);
     } else if situation.operations.is_backing_off(group, need.reason, situation.now) {
         return Err(OperationState::BackingOff);
+    } else if need.reason == OperationReason::Zones && entry.absorbs.is_some() {
+        // The source would follow the move, and its new copy would be discarded if the merge completed first.
+        return Err(OperationState::Queued);
     }
     // Another voter may have a link to a node that the leader cannot reach.
     let senders = voters.iter().copied().filter(|node| facts.is_working(*node, group));

@@ -292,6 +292,26 @@ fn a_merge_does_not_move_its_source_into_fewer_zones() {
 }
 
 #[test]
+fn a_merge_completes_before_its_partitions_are_spread_over_more_zones() {
+    let mut model = settled(6, 3, 2);
+    let set_full = |model: &mut Model, is_full| [3, 6].map(|id| model.host(id).is_full = is_full);
+    set_full(&mut model, true);
+    model.place([[1, 4, 2], [1, 4, 2]]);
+
+    model.completes_merges = false;
+    model.apply(Command::Merge(model.entry(GroupId(2)).descriptor, model.entry(GroupId(3)).descriptor));
+    set_full(&mut model, false);
+    model.run(3);
+    assert_eq!(model.voters_on(3) + model.voters_on(6), 0);
+
+    model.completes_merges = true;
+    model.moving.insert(GroupId(2));
+    model.settle_or_fail();
+    assert_eq!(model.groups().len(), 1);
+    assert_eq!(model.voters_on(3) + model.voters_on(6), 1);
+}
+
+#[test]
 fn only_a_restore_merges_into_a_partition_whose_repair_crowds_a_zone() {
     for is_restoring in [false, true] {
         let mut model = settled(6, 3, 2);
