@@ -110,7 +110,9 @@ func (d *database) close() error {
 func (d *database) reviewBacklog() {
 	metrics := d.Metrics()
 
-	d.backlogBytes.Store(metrics.WAL.Size + uint64(metrics.Levels[0].Size))
+	// Sequential writes leave tables in level 0 that do not overlap, and that no compaction needs to take together.
+	level0BytesMax := uint64(d.settings.L0StopWritesThreshold) * d.settings.MemTableSize
+	d.backlogBytes.Store(metrics.WAL.Size + min(uint64(metrics.Levels[0].Size), level0BytesMax))
 	d.tables.pacer.review(metrics, d.settings)
 }
 
