@@ -99,7 +99,7 @@ pub(crate) struct Pace {
     pub(crate) is_store_saturated: bool,
     /// The same for the log.
     pub(crate) is_log_saturated: bool,
-    /// Whether a long call on a partition or a copy has stopped the store's batches.
+    /// Whether a batch has taken long only because it has waited for a call on a partition or a copy.
     pub(crate) was_blocked: bool,
     /// The mean time that the store has needed for a command.
     pub(crate) command_time: Option<Duration>,

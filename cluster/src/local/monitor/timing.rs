@@ -51,7 +51,7 @@ pub(crate) struct StoreTotals {
     pub(crate) batch_time: Duration,
     /// The time that the running batches have taken so far.
     pub(crate) running_time: Duration,
-    /// The end of the last long call on a partition or a copy during which no batch has ended.
+    /// The end of the last batch that has taken long only because it has waited for a call on a partition or a copy.
     pub(crate) blocked_at: Duration,
 }
 
@@ -100,6 +100,8 @@ pub(super) struct Timing {
     slow_syncs: u32,
     /// When the last long call on a partition or a copy has ended.
     bulk_ended: Duration,
+    /// The same for the last of these calls that no batch has overtaken.
+    stop_ended: Duration,
     busy_until: Duration,
     copying_until: Duration,
     saturated_until: Duration,
@@ -179,7 +181,7 @@ impl Timing {
             Work::Sync => self.measure_sync(&call, is_long, now),
             Work::Bulk | Work::Chunk if is_long => {
                 self.bulk_ended = now;
-                self.totals.blocked_at = if call.is_overtaken { self.totals.blocked_at } else { now };
+                self.stop_ended = if call.is_overtaken { self.stop_ended } else { now };
                 self.copying_until = self.remembered_until(now);
             }
             Work::Chunk => self.copying_until = self.remembered_until(now),
@@ -200,11 +202,13 @@ impl Timing {
             other.is_overtaken |= now > other.started + self.slow_after;
         }
 
-        let has_waited = self.is_long(batch, now) && self.totals.blocked_at > batch.started;
-        if !has_waited {
-            self.totals.batches += 1;
-            self.totals.commands += batch.commands.unwrap_or(0) as u64;
-            self.totals.batch_time += now.saturating_sub(batch.started);
+        self.totals.batches += 1;
+        self.totals.commands += batch.commands.unwrap_or(0) as u64;
+        self.totals.batch_time += now.saturating_sub(batch.started);
+
+        let follows_stop = self.stop_ended > batch.started && now <= self.stop_ended + self.slow_after;
+        if follows_stop && self.is_long(batch, now) {
+            self.totals.blocked_at = now;
         }
 
         let since = if self.overlaps_bulk(batch, now) { batch.unblocked } else { batch.started };
@@ -549,7 +553,7 @@ mod tests {
 
     #[test]
     fn a_long_call_excuses_the_batches_only_if_it_has_stopped_them() {
-        for (millis, is_blocked) in [(1000, false), (3100, true)] {
+        for (millis, is_blocked) in [(1000, false), (3100, true), (4000, false)] {
             let mut timing = timing();
             let bulk = timing.begin(Work::Bulk, at(0));
             let batch = timing.begin(Work::Batch, at(1));
@@ -561,8 +565,8 @@ mod tests {
             }
 
             let totals = timing.totals(at(5));
-            assert_eq!(totals.blocked_at == at(4), is_blocked);
-            assert_eq!(totals.batches == 0, is_blocked);
+            assert_eq!(totals.blocked_at > at(0), is_blocked);
+            assert_eq!(totals.batches, 1);
         }
     }
 
