@@ -352,11 +352,17 @@ unsafe fn open<T: Callbacks>(
                 Running::Cluster(cluster) => (cluster.node(), true),
                 Running::Waiting(waiting) => (waiting.handle.node(), true),
             };
+            let port = match &running {
+                Running::Groups(_) | Running::Cluster(_) => started.address().port(),
+                // The handle of a waiting node owns no core, and so has no address.
+                Running::Waiting(_) => options.builder.config().listen.port(),
+            };
+
             let (unstopped, stopped) = flume::bounded(0);
             Ok(Node {
                 requests: started.detached(),
                 successor: OnceLock::new(),
-                port: started.address().port(),
+                port,
                 is_cluster,
                 request_timeout: options.cluster.partitions.request_timeout,
                 admin: options.admin.clone(),

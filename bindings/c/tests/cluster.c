@@ -263,6 +263,7 @@ static void an_empty_node_gets_its_id_from_the_cluster(void) {
     static database states[2];
     raftyard_node *member = start(1, 1, &states[0]);
     raftyard_node *added = open_node(0, 1, &states[1]);
+    CHECK(raftyard_node_port(added) == raftyard_node_port(member) - 1);
     raftyard_bytes a = raftyard_text("a");
     FAILS(raftyard_cluster_propose(added, a, a, keep()), RAFTYARD_NOT_READY, "no id");
 
