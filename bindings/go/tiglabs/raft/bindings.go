@@ -11,7 +11,7 @@ import (
 	"raftyard/tiglabs/raft/internal/layout"
 )
 
-// knownLogs lists which logs have used the replica ids of a raft. It is stored as rafts/ID.logs.
+// knownLogs lists which logs have used the replica ids of a raft. It is stored in the journal of its log.
 type knownLogs struct {
 	Bound []binding
 	// Adopted is the highest replica id whose member may have voted with a log of tiglabs/raft.
@@ -68,7 +68,7 @@ type bindings struct {
 	announced uint64
 }
 
-func (b *bindings) path() string { return b.replica.disk.registry.slot(b.replica.config.ID).logsPath }
+func (b *bindings) name() string { return recordName(b.replica.config.ID, logsSuffix) }
 
 func (b *bindings) known() knownLogs {
 	if stored := b.stored.Load(); stored != nil {
@@ -80,7 +80,7 @@ func (b *bindings) known() knownLogs {
 func (b *bindings) load() error {
 	var known knownLogs
 	defer b.stored.Store(&known)
-	return readJSON(b.path(), &known)
+	return b.replica.disk.registry.journal.get(b.name(), &known)
 }
 
 func (b *bindings) replace(next knownLogs) error {
@@ -89,7 +89,7 @@ func (b *bindings) replace(next knownLogs) error {
 		return nil
 	}
 
-	err := writeJSON(b.path(), next)
+	err := b.replica.disk.registry.journal.set(b.name(), next)
 	if err == nil {
 		b.stored.Store(&next)
 	}

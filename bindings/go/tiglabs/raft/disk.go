@@ -109,6 +109,11 @@ func (d *disk) close() {
 		r.stop(context.Cause(d.ctx))
 	}
 
+	// Another process may use the journal as soon as the node has unlocked the directory.
+	if d.registry != nil {
+		d.registry.journal.close()
+	}
+
 	if d.node != nil {
 		d.closeBusyGroups()
 		if err := d.node.Close(); err != nil {
@@ -212,6 +217,6 @@ func (d *disk) poll() {
 // isDiskFault distinguishes a failed or full disk from a mistake in the settings.
 func isDiskFault(err error) bool {
 	_, isCorrupt := errors.AsType[*json.SyntaxError](err)
-	return isCorrupt || isAny(err, raftyard.ErrStorage, raftyard.ErrDiskFull, raftyard.ErrWALFailed,
+	return isCorrupt || isAny(err, errCorruptJournal, raftyard.ErrStorage, raftyard.ErrDiskFull, raftyard.ErrWALFailed,
 		syscall.EIO, syscall.EROFS, syscall.ENOSPC, syscall.EDQUOT, syscall.EUCLEAN)
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"raftyard"
@@ -83,16 +82,21 @@ func (e *export) prepareHome(home string) error {
 	}
 	e.logs = append(e.logs, log)
 
-	return eachRecord(filepath.Join(home, "rafts"), ".json", func(id uint64, path string) error {
+	journal, err := readJournal(filepath.Join(home, "rafts"), registrySuffixes...)
+	if err != nil {
+		return ignoreMissing(err)
+	}
+
+	for _, id := range journal.ids(recordSuffix) {
 		var stored record
-		if err := readJSON(path, &stored); err != nil {
-			e.results.add(path, "", err)
+		if err := journal.get(recordName(id, recordSuffix), &stored); err != nil {
+			e.results.add(home, "", err)
 		} else if stored.Token != 0 {
-			tail := &tailFile{path: strings.TrimSuffix(path, ".json") + ".tail"}
+			tail := &tailFile{path: filepath.Join(journal.dir, fmt.Sprint(id, ".tail"))}
 			e.prepareRaft(home, stored, exportSource{id: id, log: log, tail: tail})
 		}
-		return nil
-	})
+	}
+	return nil
 }
 
 func (e *export) prepareRaft(home string, stored record, source exportSource) {
@@ -128,13 +132,17 @@ func (e *export) prepareRaft(home string, stored record, source exportSource) {
 // original, but lacks the later writes.
 func checkNotCopy(home string, source exportSource) error {
 	var marker, other record
-	if err := readJSON(source.dir.path(markerName), &marker); err != nil || marker.Home == "" {
+	if err := readJSON(source.dir.path(markerName), &marker); err != nil {
 		return err
+	}
+	if marker.Home == "" || isSameDir(home, marker.Home) {
+		return nil
 	}
 
 	// The home may have been moved, and its old place may be unreadable.
-	readJSON(filepath.Join(marker.Home, "rafts", fmt.Sprint(source.id, ".json")), &other)
-	if other.Token == marker.Token && !isSameDir(home, marker.Home) {
+	journal, _ := readJournal(filepath.Join(marker.Home, "rafts"), registrySuffixes...)
+	journal.get(recordName(source.id, recordSuffix), &other)
+	if other.Token == marker.Token {
 		return fmt.Errorf("it last ran with the log in %s, so %s is a copy; export the original", marker.Home, home)
 	}
 	return nil

@@ -67,12 +67,17 @@ func asDiskHome(path string) (home string, isHome bool) {
 
 // recordedHomes omits a missing home whose rafts were all deleted or moved, as on a disk that was decommissioned.
 func recordedHomes(ledger string) (homes []string, err error) {
-	isUsed := map[uint64]bool{}
-	if err := readNumbered(ledger, ".raft", func(_ uint64, entry ledgerEntry) { isUsed[entry.Log] = true }); err != nil {
+	journal, err := readJournal(ledger, ledgerSuffixes...)
+	if err != nil {
 		return nil, ignoreMissing(err)
 	}
 
-	err = readNumbered(ledger, ".home", func(log uint64, home string) {
+	isUsed := map[uint64]bool{}
+	if err := eachRecord(journal, raftSuffix, func(_ uint64, entry ledgerEntry) { isUsed[entry.Log] = true }); err != nil {
+		return nil, err
+	}
+
+	err = eachRecord(journal, homeSuffix, func(log uint64, home string) {
 		id, missing := layout.ReadID(home)
 		if isUsed[log] || missing == nil && id == log {
 			homes = append(homes, home)
@@ -123,7 +128,8 @@ func findDataDir(path string) (string, error) {
 // which an export would then move aside and declare obsolete.
 func isDataDir(path string) bool {
 	dir := oldDir(path)
-	if dir.has(filepath.Join("ledger", installationName)) || dir.has("log/lock") && dir.has("rafts") {
+	hasLedger := dir.has("ledger/"+installationName) || dir.has("ledger/"+oldInstallationName)
+	if hasLedger || dir.has("log/lock") && dir.has("rafts") {
 		return true
 	}
 
@@ -189,18 +195,4 @@ func (s stoppedServer) retire(unusable []string, report func(dir string)) error 
 
 func moveDurably(from, to string) error {
 	return errors.Join(os.Rename(from, to), syncDir(filepath.Dir(from)))
-}
-
-// eachRecord visits the files whose name is a number and the suffix, if dir exists.
-func eachRecord(dir, suffix string, visit func(id uint64, path string) error) error {
-	files, err := os.ReadDir(dir)
-	err = ignoreMissing(err)
-
-	for _, file := range files {
-		digits, isRecord := strings.CutSuffix(file.Name(), suffix)
-		if id, invalid := strconv.ParseUint(digits, 10, 64); isRecord && invalid == nil {
-			err = errors.Join(err, visit(id, filepath.Join(dir, file.Name())))
-		}
-	}
-	return err
 }

@@ -59,6 +59,14 @@ func makeDir(path string) error {
 	return errors.Join(os.MkdirAll(path, privateMode), syncDir(parent))
 }
 
+// removeFiles durably deletes those of a directory's files that exist, in any order.
+func removeFiles(dir string, names ...string) (err error) {
+	for _, name := range names {
+		err = errors.Join(err, ignoreMissing(os.Remove(filepath.Join(dir, name))))
+	}
+	return errors.Join(err, syncDir(dir))
+}
+
 func syncDir(path string) error {
 	dir, err := os.Open(path)
 	if err != nil {

@@ -6,11 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,19 +15,29 @@ import (
 )
 
 const (
-	// installationName is the file with this server's installation.
-	installationName = "installation.json"
+	// installationName is the file with this server's installation, and a record with the same number. The ledger is
+	// complete only if it has both.
+	installationName = "installation"
+
+	// The suffixes of the ledger's other records.
+	raftSuffix = ".raft"
+	homeSuffix = ".home"
+	peerSuffix = ".peer"
+
 	// ledgerTimeout is how long a stalled DataDir may delay a raft on another disk.
 	ledgerTimeout = 10 * time.Second
 	// ledgerWritesMax is the maximum number of rafts whose entries are written concurrently.
-	ledgerWritesMax = 32
+	ledgerWritesMax = 256
 )
+
+var ledgerSuffixes = []string{raftSuffix, homeSuffix, peerSuffix}
 
 // ledger remembers in DataDir/ledger which replica ids this server has used, because a lost disk takes that knowledge
 // with it. If the ledger itself is lost, the server gets a new installation, which its peers notice. A failure of the
 // ledger stops no raft. It only makes new replicas wait for more peers.
 type ledger struct {
-	dir string
+	dir     string
+	journal *recordJournal
 	// installation is a random number that lasts as long as the ledger is complete.
 	installation uint64
 	isBroken     atomic.Bool
@@ -64,45 +70,53 @@ func (l *ledger) open() {
 	}
 }
 
-func (l *ledger) load() error {
+func (l *ledger) load() (err error) {
 	if err := binary.Read(rand.Reader, binary.BigEndian, &l.installation); err != nil {
 		return err
 	}
-	fresh := l.installation
-
-	path := filepath.Join(l.dir, installationName)
-	err := errors.Join(
-		ownDir(l.dir),
-		readJSON(path, &l.installation),
-		readNumbered(l.dir, ".raft", func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),
-		readNumbered(l.dir, ".home", func(id uint64, home string) { l.homes.Store(id, home) }),
-		readNumbered(l.dir, ".peer", func(id, installation uint64) { l.peers.Store(id, installation) }),
-	)
-
-	if err == nil && l.installation == fresh {
-		return writeJSON(path, fresh)
+	if err := ownDir(l.dir); err != nil {
+		return err
 	}
-	return err
+
+	l.journal, err = openJournal(l.dir, ledgerSuffixes...)
+	err = errors.Join(
+		err,
+		eachRecord(l.journal, raftSuffix, func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),
+		eachRecord(l.journal, homeSuffix, func(id uint64, home string) { l.homes.Store(id, home) }),
+		eachRecord(l.journal, peerSuffix, func(id, installation uint64) { l.peers.Store(id, installation) }),
+	)
+	if err != nil {
+		return err
+	}
+	return l.loadInstallation()
 }
 
-// readNumbered visits the JSON files whose name is a number and the suffix.
-func readNumbered[T any](dir, suffix string, visit func(uint64, T)) error {
-	files, failure := os.ReadDir(dir)
+// loadInstallation keeps the random installation unless the ledger is complete.
+func (l *ledger) loadInstallation() error {
+	path := filepath.Join(l.dir, installationName)
+	oldPath := filepath.Join(l.dir, oldInstallationName)
 
-	for _, file := range files {
-		number, err := strconv.ParseUint(strings.TrimSuffix(file.Name(), suffix), 10, 64)
-		if err != nil {
-			continue
-		}
+	var stored, recorded, old uint64
+	err := errors.Join(readJSON(path, &stored), l.journal.get(installationName, &recorded), readJSON(oldPath, &old))
 
-		var value T
-		if err := readJSON(filepath.Join(dir, file.Name()), &value); err != nil {
-			failure = err
-		} else {
-			visit(number, value)
+	switch {
+	case err != nil:
+		return err
+	case old != 0:
+		l.installation = old
+		if err := l.journal.set(installationName, old); err != nil {
+			return err
 		}
+		return moveDurably(oldPath, path)
+	case stored != 0 && stored == recorded:
+		l.installation = stored
+		return nil
 	}
-	return failure
+
+	if err := l.journal.set(installationName, l.installation); err != nil {
+		return err
+	}
+	return writeJSON(path, l.installation)
 }
 
 func (l *ledger) entry(raft uint64) ledgerEntry {
@@ -137,7 +151,7 @@ func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
 
 	entry := l.entry(raft)
 	if change(&entry); entry != l.entry(raft) {
-		l.write(fmt.Sprint(raft, ".raft"), entry)
+		l.write(recordName(raft, raftSuffix), entry)
 		l.rafts.Store(raft, entry)
 	}
 }
@@ -147,7 +161,7 @@ func (l *ledger) recordHome(log uint64, home string) {
 	defer l.startChange(&l.otherLock)()
 
 	if stored, _ := l.homes.Load(log); stored != home {
-		l.write(fmt.Sprint(log, ".home"), home)
+		l.write(recordName(log, homeSuffix), home)
 		l.homes.Store(log, home)
 	}
 }
@@ -166,7 +180,7 @@ func (l *ledger) recordPeer(peer, installation uint64) {
 	defer l.startChange(&l.otherLock)()
 
 	if _, isKnown := l.peers.Load(peer); !isKnown {
-		l.write(fmt.Sprint(peer, ".peer"), installation)
+		l.write(recordName(peer, peerSuffix), installation)
 		l.peers.Store(peer, installation)
 	}
 }
@@ -187,7 +201,7 @@ func (l *ledger) write(name string, value any) {
 		return
 	}
 
-	if err := within(ledgerTimeout, func() error { return writeJSON(filepath.Join(l.dir, name), value) }); err != nil {
+	if err := within(ledgerTimeout, func() error { return l.journal.set(name, value) }); err != nil {
 		l.abandon(err)
 	}
 }
@@ -209,7 +223,7 @@ func (l *ledger) abandon(cause error) {
 	}
 
 	err := within(ledgerTimeout, func() error {
-		return errors.Join(ignoreMissing(os.Remove(filepath.Join(l.dir, installationName))), syncDir(l.dir))
+		return removeFiles(l.dir, installationName, oldInstallationName)
 	})
 	if err != nil {
 		logger.Error("%s is incomplete; repair its disk, and delete it before the next start: %v", l.dir, cause)
@@ -222,5 +236,9 @@ func (l *ledger) abandon(cause error) {
 func (l *ledger) close() {
 	l.writing.Lock()
 	defer l.writing.Unlock()
+
 	l.isBroken.Store(true)
+	if l.journal != nil {
+		l.journal.close()
+	}
 }

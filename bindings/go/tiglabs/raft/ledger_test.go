@@ -53,7 +53,7 @@ func TestConcurrentChangesOfTheLedgerAreAllStored(t *testing.T) {
 func TestChangeOfTheLedgerIsSkippedOnlyAfterTheInstallationWasDeleted(t *testing.T) {
 	c := newCluster(t, 0, 0)
 	l := c.openLedger(t.TempDir())
-	c.must(os.Mkdir(filepath.Join(l.dir, "1.raft.tmp"), 0o755))
+	c.must(l.journal.file.Close())
 
 	go l.recordReplica(1, 10, 1)
 	for !l.isBroken.Load() {
@@ -63,4 +63,28 @@ func TestChangeOfTheLedgerIsSkippedOnlyAfterTheInstallationWasDeleted(t *testing
 	l.recordReplica(2, 10, 1)
 	c.equal(oldDir(l.dir).has(installationName), false)
 	c.until(func() bool { return l.entry(1).Highest == 1 })
+}
+
+func TestLedgerThatHasLostItsJournalGetsANewInstallation(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	l := c.openLedger(t.TempDir())
+
+	c.must(os.Remove(filepath.Join(l.dir, journalName)))
+	c.equal(c.openLedger(l.dir).installation == l.installation, false)
+}
+
+func TestLedgerOfAnEarlierReleaseKeepsItsInstallationAndItsEntries(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	dir := t.TempDir()
+	entry := ledgerEntry{Log: 10, Highest: 3}
+	c.must(writeJSON(filepath.Join(dir, oldInstallationName), 5))
+	c.must(writeJSON(filepath.Join(dir, "1.raft"), entry))
+
+	for range 2 {
+		l := c.openLedger(dir)
+		c.equal([]any{l.installation, l.entry(1)}, []any{uint64(5), entry})
+	}
+
+	// An earlier release would otherwise claim to have used no replica id.
+	c.equal(oldDir(dir).has(oldInstallationName), false)
 }

@@ -25,9 +25,15 @@ const (
 	sweepGrace = 24 * time.Hour
 	// unrecordedReplica is assumed as the last replica id of a deleted raft that the ledger does not know.
 	unrecordedReplica = 4096
+
+	// The suffixes of a raft's record and of its knownLogs in the journal of a log.
+	recordSuffix = ".json"
+	logsSuffix   = ".logs"
 )
 
-// record is stored as rafts/ID.json in the home of a log.
+var registrySuffixes = []string{recordSuffix, logsSuffix}
+
+// record is stored in rafts/journal in the home of a log.
 type record struct {
 	// Token identifies one log of the raft. It is 0 after that log was deleted.
 	Token uint64
@@ -47,6 +53,7 @@ type registry struct {
 	ctx     context.Context
 	disk    *disk
 	dir     string
+	journal *recordJournal
 	started time.Time
 	// slots maps an id to its *slot.
 	slots sync.Map
@@ -54,14 +61,12 @@ type registry struct {
 
 // slot is the stored state of one raft. Only the holder of its lock may use it, or open and close the group.
 type slot struct {
-	lock  chan struct{}
-	group raftyard.Group
-	path  string
-	tail  tailFile
-	disk  *disk
-	// logsPath is the file with the replica's knownLogs.
-	logsPath string
-	marker   markerWatch
+	lock    chan struct{}
+	group   raftyard.Group
+	journal *recordJournal
+	tail    tailFile
+	disk    *disk
+	marker  markerWatch
 	// isDeleting may be read without the lock.
 	isDeleting atomic.Bool
 	// unanswered counts the reads and leadership transfers that may be waiting in the group. It needs no lock either.
@@ -75,8 +80,13 @@ func openRegistry(d *disk) (*registry, error) {
 		return nil, err
 	}
 
+	var err error
+	if g.journal, err = openJournal(g.dir, registrySuffixes...); err != nil {
+		return nil, err
+	}
+
 	// An unreadable record is reported when its raft is used.
-	readNumbered(g.dir, ".json", func(id uint64, stored record) {
+	eachRecord(g.journal, recordSuffix, func(id uint64, stored record) {
 		if stored.Token == 0 {
 			d.host.ledger.assume(id, ledgerEntry{Highest: unrecordedReplica})
 		}
@@ -87,7 +97,7 @@ func openRegistry(d *disk) (*registry, error) {
 		d.host.ledger.assume(status.Group, ledgerEntry{Log: d.id})
 
 		s := g.slot(status.Group)
-		if err := readJSON(s.path, &s.record); err != nil {
+		if err := s.load(); err != nil {
 			logger.Error("raft %d: %v", status.Group, err)
 		} else if s.Dir != "" {
 			s.marker.resume(filepath.Join(s.Dir, markerName))
@@ -100,7 +110,7 @@ func (g *registry) slot(id uint64) *slot {
 	path := filepath.Join(g.dir, fmt.Sprint(id))
 	s, _ := g.slots.LoadOrStore(id, &slot{
 		lock: make(chan struct{}, 1), group: g.disk.node.Group(id), disk: g.disk, marker: markerWatch{link: path + ".link"},
-		path: path + ".json", logsPath: path + ".logs", tail: tailFile{path: path + ".tail"},
+		journal: g.journal, tail: tailFile{path: path + ".tail"},
 	})
 	return s.(*slot)
 }
@@ -147,6 +157,10 @@ func (s *slot) acquire(ctx context.Context) bool {
 
 func (s *slot) release() { <-s.lock }
 
+func (s *slot) name(suffix string) string { return recordName(s.group.ID(), suffix) }
+
+func (s *slot) load() error { return s.journal.get(s.name(recordSuffix), &s.record) }
+
 func (s *slot) sweep(ctx context.Context, trustsPath bool) {
 	if !s.marker.isDeleted(trustsPath) || s.Dir == "" || deviceOf(s.Dir) != s.Device {
 		return
@@ -169,13 +183,13 @@ func (s *slot) delete(ctx context.Context) error {
 	}
 
 	s.disk.host.ledger.recordDeletion(s.group.ID(), s.disk.id, status.Replica)
-	err := errors.Join(ignoreMissing(os.Remove(s.logsPath)), ignoreMissing(os.Remove(s.marker.link)), s.tail.remove())
+	err := errors.Join(s.journal.set(s.name(logsSuffix), nil), ignoreMissing(os.Remove(s.marker.link)), s.tail.remove())
 	if err != nil {
 		return err
 	}
 	s.marker.stop()
 	s.record = record{WasDeleted: true}
-	return writeJSON(s.path, s.record)
+	return s.journal.set(s.name(recordSuffix), s.record)
 }
 
 func removeGroup(ctx context.Context, group raftyard.Group) error {
@@ -192,7 +206,7 @@ func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err
 	}
 	exists = err == nil
 	token, err := readToken(dir)
-	if err = errors.Join(err, readJSON(s.path, &s.record)); err != nil {
+	if err = errors.Join(err, s.load()); err != nil {
 		return false, false, err
 	}
 	previous, _ := readToken(s.Dir) // An unreadable disk must not prevent a new replica on another disk.
@@ -229,11 +243,12 @@ func (s *slot) bind(dir string, token uint64) error {
 	return s.marker.start(filepath.Join(dir, markerName))
 }
 
+// store syncs the marker and its directory. On Linux, that also makes the entry of a new directory durable.
 func (s *slot) store(next record) error {
-	if err := writeJSON(s.path, next); err != nil || next.Dir == "" {
+	if err := s.journal.set(s.name(recordSuffix), next); err != nil || next.Dir == "" {
 		return err
 	}
-	return errors.Join(writeJSON(filepath.Join(next.Dir, markerName), next), syncDir(filepath.Dir(next.Dir)))
+	return writeJSON(filepath.Join(next.Dir, markerName), next)
 }
 
 // readToken returns 0 if the directory has no marker.
