@@ -219,12 +219,25 @@ impl<T: Task> Queue<T> {
 
     /// The main loop of the watcher thread.
     fn watch(self: &Arc<Self>, threads_max: usize) {
+        let wakeup = Wakeup::default();
+
         loop {
             std::thread::sleep(WATCH_INTERVAL);
 
             let mut state = lock(&self.state);
             if state.ended {
                 return;
+            }
+
+            if state.lanes.is_empty() && !state.capacity.has_grown() {
+                // The pool needs its watcher again only when a job finds no idle thread.
+                state.sleepers.add_as_reserve(&wakeup);
+                state = wakeup.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state.sleepers.remove(&wakeup);
+
+                // A thread may have become idle meanwhile, and a new job has not woken that thread.
+                self.unlock(state, Vec::new());
+                continue;
             }
 
             let now = Instant::now();
@@ -653,6 +666,22 @@ mod tests {
         }
 
         assert!((0..JOBS).all(|_| finished.recv_timeout(Duration::from_secs(30)).is_ok()));
+    }
+
+    #[test]
+    fn the_watcher_of_an_idle_pool_sleeps_until_a_job_finds_no_thread() {
+        let threads = Threads::<Work>::new("apply", 1, None);
+        threads.grow_to(2);
+        while lock(&threads.queue.state).sleepers.count() < 2 {
+            std::thread::yield_now();
+        }
+
+        let (_release, blocks) = flume::unbounded::<()>();
+        let (report, finished) = flume::unbounded();
+        threads.run(Lane::of(GroupId(1)), Box::new(move || _ = blocks.recv()));
+        threads.run(Lane::of(GroupId(2)), Box::new(move || _ = report.send(())));
+
+        assert_eq!(finished.recv_timeout(Duration::from_secs(30)), Ok(()));
     }
 
     #[test]

@@ -99,6 +99,10 @@ impl Capacity {
         before..self.threads
     }
 
+    pub(super) const fn has_grown(&self) -> bool {
+        self.threads > self.wanted
+    }
+
     /// Whether an idle thread should exit.
     pub(super) fn has_surplus(&self, now: Instant) -> bool {
         self.threads > self.wanted + self.long_jobs + self.older_jobs

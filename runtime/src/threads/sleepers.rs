@@ -23,6 +23,11 @@ impl Sleepers {
         self.asleep.push(Arc::clone(thread));
     }
 
+    /// Adds a thread that is woken only if no other thread is asleep.
+    pub(super) fn add_as_reserve(&mut self, thread: &Wakeup) {
+        self.asleep.insert(0, Arc::clone(thread));
+    }
+
     /// Notes that a thread runs again. It may have woken spuriously.
     pub(super) fn remove(&mut self, thread: &Wakeup) {
         let was_notified = self.waking.take_if(|waking| Arc::ptr_eq(waking, thread)).is_some();
