@@ -124,6 +124,36 @@ func TestAGroupKeepsItsCommandsUntilItIsRemoved(t *testing.T) {
 	equal(t, len(must(node.Groups(ctx))), 0)
 }
 
+func TestANodeWithoutItsPeerClosesAtOnceAndReplaysItsLog(t *testing.T) {
+	t.Parallel()
+	all := configs(t, 2)
+	all[0].Options["replay_on_open"] = "true"
+	all[0].Options["election_timeout_max"] = "1h"
+	node := startNode(t, all[0])
+	peer := startNode(t, all[1])
+	group := lead(t, node, 1)
+
+	check(peer.Group(1).Join(ctx, 2))
+	must(group.ChangeMembers(ctx, raftyard.MembershipChange{Changes: []raftyard.Change{{Kind: raftyard.ChangeAddVoter, Node: 2}}}))
+	index := must(group.Propose(ctx, []byte("a"))).Index
+	check(peer.Close())
+
+	pending := make(chan error, 1)
+	check(group.ProposeAsync([]byte("b"), func(_ raftyard.Result, err error) { pending <- err }))
+	equal(t, must(group.Status(ctx)).LastIndex, index+1)
+	check(node.CloseNow())
+	equal(t, raftyard.IsOutcomeUnknown(<-pending), true)
+
+	group = startNode(t, all[0]).Group(1)
+	check(group.WaitApplied(ctx, index))
+	equal(t, must(group.Status(ctx)).AppliedIndex, index)
+
+	go func() { pending <- group.WaitApplied(ctx, index+1) }()
+	check(group.Close(ctx))
+	failsWith(t, <-pending, raftyard.ErrReplicaStopped, "")
+	equal(t, must(group.FirstIndex(ctx)), 1)
+}
+
 func TestAFailedCallbackStopsOnlyItsReplica(t *testing.T) {
 	t.Parallel()
 	for reason, fail := range map[string]func() error{

@@ -283,7 +283,15 @@ func (g Group) Entries(ctx context.Context, first, last uint64, bytesMax int) ([
 	})
 }
 
-// FirstIndex returns the first index that the log has not compacted.
+// WaitApplied returns once this node has applied the entry at index, or fails if the replica stops first. It needs no
+// leader, so it can wait for the replay of the option "replay_on_open".
+func (g Group) WaitApplied(ctx context.Context, index uint64) error {
+	return g.host.await(ctx, func(n *C.raftyard_node, r C.raftyard_reply) {
+		C.raftyard_group_wait_applied(n, g.id, u64(index), r)
+	})
+}
+
+// FirstIndex returns the first index that the log has not compacted. It also works on a closed replica.
 func (g Group) FirstIndex(ctx context.Context) (uint64, error) {
 	return asIndex.await(ctx, g.host, func(n *C.raftyard_node, r C.raftyard_reply) {
 		C.raftyard_group_first_index(n, g.id, r)

@@ -67,13 +67,17 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 //
 // After [ErrEngineTimedOut], a callback is still running. It is safe to exit the process.
 func (h *host) Close() error {
+	return h.close(func() C.raftyard_code { return C.raftyard_node_shutdown(h.handle) })
+}
+
+func (h *host) close(shutDown func() C.raftyard_code) error {
 	h.closeOnce.Do(func() {
 		if h.handle == nil {
 			return
 		}
 
 		h.shards.stop()
-		h.closeError = check(func() C.raftyard_code { return C.raftyard_node_shutdown(h.handle) })
+		h.closeError = check(shutDown)
 		h.endLifetime()
 
 		h.shards.free()

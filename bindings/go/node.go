@@ -32,6 +32,12 @@ func openNode(config *Config, storage callee, open opener) (*Node, error) {
 	return node, nil
 }
 
+// CloseNow is like Close, but fails the requests in flight at once, and does not wait for a handover. Use it if the other
+// nodes may have stopped first.
+func (node *Node) CloseNow() error {
+	return node.close(func() C.raftyard_code { return C.raftyard_node_shutdown_now(node.handle) })
+}
+
 // Group returns a handle for this node's replica of a group, which need not exist yet.
 func (node *Node) Group(id uint64) Group {
 	return Group{&node.host, u64(id)}

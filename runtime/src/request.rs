@@ -452,6 +452,8 @@ pub enum Request {
         /// Receives the reply.
         reply: StatusReply,
     },
+    /// Makes the shutdown fail the requests in flight, instead of waiting for them.
+    HurryShutdown,
     /// Shut down: stop accepting proposals, complete the proposals in flight, and reply to every caller.
     Shutdown {
         /// Receives the reply.

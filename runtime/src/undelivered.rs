@@ -65,6 +65,7 @@ impl Request {
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
             | Request::PaceSnapshots { .. }
+            | Request::HurryShutdown
             | Request::Shutdown { .. } => None,
         }
     }
@@ -138,6 +139,7 @@ impl Request {
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
             | Request::PaceSnapshots { .. }
+            | Request::HurryShutdown
             | Request::Cancel { .. } => return None,
         })
     }

@@ -1483,6 +1483,10 @@ raftyard_code raftyard_open_engines(const struct raftyard_options *options,
 // the process.
 raftyard_code raftyard_node_shutdown(const struct raftyard_node *node);
 
+// Like `raftyard_node_shutdown`, but fails the requests in flight at once, and does not wait for a handover. Use it if
+// the other nodes may have stopped first. A cluster shuts down as usual.
+raftyard_code raftyard_node_shutdown_now(const struct raftyard_node *node);
+
 // Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use it when your process is
 // asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
 raftyard_code raftyard_node_shutdown_gracefully(const struct raftyard_node *node, uint64_t timeout_us);
@@ -1713,6 +1717,13 @@ raftyard_code raftyard_group_entries(const struct raftyard_node *node,
                                      uint64_t last,
                                      size_t bytes_max,
                                      struct raftyard_reply reply);
+
+// Completes when this node has applied the entry at `index`, or fails if the replica stops first. It needs no leader,
+// so it can wait for the replay of the option `replay_on_open`.
+raftyard_code raftyard_group_wait_applied(const struct raftyard_node *node,
+                                          uint64_t group,
+                                          uint64_t index,
+                                          struct raftyard_reply reply);
 
 // Sets `index` to the first index that the log has not compacted.
 raftyard_code raftyard_group_first_index(const struct raftyard_node *node, uint64_t group, struct raftyard_reply reply);

@@ -130,6 +130,13 @@ pub extern "C" fn raftyard_node_shutdown(node: Option<&Node>) -> Code {
     guard(|| required("node", node)?.shut_down())
 }
 
+/// Like `raftyard_node_shutdown`, but fails the requests in flight at once, and does not wait for a handover. Use it if
+/// the other nodes may have stopped first. A cluster shuts down as usual.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_node_shutdown_now(node: Option<&Node>) -> Code {
+    guard(|| required("node", node)?.stop(true))
+}
+
 /// Calls `raftyard_node_hand_over`, waits for it, and then calls `raftyard_node_shutdown`. Use it when your process is
 /// asked to terminate, but not in the signal handler itself. If the timeout expires, the node only logs a warning.
 #[unsafe(no_mangle)]
@@ -400,15 +407,22 @@ impl Node {
     }
 
     fn shut_down(&self) -> Result<()> {
+        self.stop(false)
+    }
+
+    fn stop(&self, is_hurried: bool) -> Result<()> {
         let stop = || {
             // The node still serves during the handover, whose time does not count towards `engine_close_timeout`.
-            if let Some(handover) = self.requests.due_handover() {
+            if (self.is_cluster || !is_hurried)
+                && let Some(handover) = self.requests.due_handover()
+            {
                 handover.wait();
             }
 
             let started = Instant::now();
             let running = self.running.write().unwrap_or_else(PoisonError::into_inner).take();
             let stopped = running.map_or(Ok(()), |running| match running {
+                Running::Groups(node) if is_hurried => node.shutdown_now(),
                 Running::Groups(node) => node.shutdown(),
                 Running::Cluster(cluster) => cluster.shutdown(),
             });

@@ -8,9 +8,10 @@ use crate::outcome::Outcome;
 use crate::queue::Results;
 use crate::reply::Reply;
 use crate::values::{Arena, Slice, node_or_none};
-use futures_util::TryFutureExt;
+use futures_util::{FutureExt, TryFutureExt};
 use raftyard_node::ReadMode;
 use raftyard_node::entries::{EntryContent, LogEntry, LogIndex};
+use raftyard_node::errors::EntriesError;
 use std::time::Duration;
 
 /// A linearizable read on the leader, which confirms its leadership with a majority.
@@ -131,6 +132,19 @@ pub extern "C" fn raftyard_group_entries(
         let entries = node.group(group)?.entries(LogIndex(first)..=LogIndex(last), bytes_max);
         Ok(entries.map_ok(|entries| {
             Outcome::new(|fields, arena| (fields.entries, fields.count) = arena.list(entries, Entry::new))
+        }))
+    })
+}
+
+/// Completes when this node has applied the entry at `index`, or fails if the replica stops first. It needs no leader,
+/// so it can wait for the replay of the option `replay_on_open`.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_group_wait_applied(node: Option<&Node>, group: u64, index: u64, reply: Reply) -> Code {
+    reply.deliver(node, |node| {
+        let entry = node.group(group)?.when_applied(LogIndex(index));
+        Ok(entry.map(|result| match result {
+            Ok(_) | Err(EntriesError::Compacted { .. }) => Ok(()),
+            Err(error) => Err(error),
         }))
     })
 }

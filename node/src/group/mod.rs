@@ -278,6 +278,27 @@ impl GroupHandle {
         self.send(request)
     }
 
+    /// Waits until this node has applied the entry at `index`, and returns only that entry. The call needs no leader, so
+    /// it can wait for a [replay](crate::settings::NodeOptions::replay_on_open).
+    ///
+    /// The call fails if the replica stops. [`EntriesError::Compacted`](crate::errors::EntriesError::Compacted) means
+    /// that the entry has been applied, but is no longer in the log.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # let (_cluster, node) = raftyard_testkit::doc_examples::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let index = group.propose("increment").wait()?.index;
+    /// assert_eq!(group.when_applied(index).wait()?[0].index, index);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn when_applied(&self, index: LogIndex) -> Entries {
+        let group = self.group;
+        self.send(|reply| Request::Entries { group, first: index, last: index, bytes_max: 0, wait: true, reply })
+    }
+
     /// Returns about 1 MiB of the durable entries from `first` on. **They need not be committed.** The recovery of
     /// partitions uses this method, which is not part of the supported API.
     #[doc(hidden)]
@@ -286,7 +307,7 @@ impl GroupHandle {
     }
 
     /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
-    /// this is the index of its next entry. The call does not read from disk.
+    /// this is the index of its next entry. The call does not read from disk, and also works on a closed replica.
     pub fn first_index(&self) -> FirstIndex {
         self.send(|reply| Request::FirstIndex { group: self.group, reply })
     }

@@ -567,6 +567,26 @@ impl Node {
         self.stop_cores().wait()
     }
 
+    /// Shuts the node down like [`shutdown`](Node::shutdown), but fails the requests in flight at once, and does not wait
+    /// for a handover. Use this if the other nodes may have stopped first.
+    ///
+    /// A proposal that fails with `Unknown` may still be applied. The node still closes its log and its engines cleanly.
+    ///
+    /// # Errors
+    /// Returns the errors of [`shutdown`](Node::shutdown).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # let (_cluster, node) = raftyard_testkit::doc_examples::leader();
+    /// node.shutdown_now()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn shutdown_now(mut self) -> Result<(), CoreLost> {
+        self.notify_cores(|| Request::HurryShutdown);
+        self.stop_after(None).wait()
+    }
+
     /// Shuts the node down like [`shutdown`](Node::shutdown), but without blocking. Use this on an async executor.
     ///
     /// When the result resolves to `Ok`, the node has stopped and another node can use its data directory and ports. The

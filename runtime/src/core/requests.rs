@@ -135,8 +135,8 @@ impl Requests<'_> {
     }
 
     pub(super) fn handle_first_index(&mut self, group: GroupId, reply: Reply<Result<LogIndex, Unavailable>>) {
-        let first =
-            self.replicas.available(self.cx, group).map(|row| self.replicas[row].raft.base().position.index.next());
+        let row = self.replicas.running_or_failed(self.cx, group);
+        let first = row.map(|row| self.replicas[row].raft.base().position.index.next());
         self.cx.answer(Answer::FirstIndex(reply, first));
     }
 

@@ -3,8 +3,9 @@
 use crate::harness::{SingleCore, config, group_configs, not_proposed, try_response, unknown};
 use bytes::Bytes;
 use raftyard_raft::Term;
+use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::request::{NotProposed, Unknown};
+use raftyard_runtime::request::{NotProposed, Request, Unknown};
 use std::time::Duration;
 
 #[test]
@@ -90,6 +91,26 @@ fn a_shutdown_completes_proposals_in_flight() {
     sim.hold_disk = false;
     sim.settle();
     assert!(try_response(&in_flight).expect("the request has completed").is_ok());
+    assert!(stopped.try_recv().is_ok());
+}
+
+#[test]
+fn a_hurried_shutdown_fails_proposals_in_flight_but_still_closes_the_log() {
+    let mut sim = SingleCore::new(config());
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+    sim.hold_disk = true;
+    let in_flight = sim.propose(1, b"x");
+    sim.settle();
+
+    sim.input(Input::Mail(Request::HurryShutdown));
+    let stopped = sim.request_shutdown();
+    sim.settle();
+    assert_eq!(try_response(&in_flight), unknown(Unknown::Stopped));
+    assert!(stopped.try_recv().is_err());
+
+    sim.hold_disk = false;
+    sim.settle();
     assert!(stopped.try_recv().is_ok());
 }
 

@@ -100,6 +100,9 @@ public:
     auto entries(uint64_t first, uint64_t last, size_t bytes_max, Reply reply = {}) const {
         return reply.send(raftyard_group_entries, node_, id_, first, last, bytes_max);
     }
+    template <class Reply = Wait> auto wait_applied(uint64_t index, Reply reply = {}) const {
+        return reply.send(raftyard_group_wait_applied, node_, id_, index);
+    }
     template <class Reply = Wait> auto first_index(Reply reply = {}) const {
         return reply.send(raftyard_group_first_index, node_, id_);
     }

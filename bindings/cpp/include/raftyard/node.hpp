@@ -49,6 +49,11 @@ public:
         announce_shutdown();
         detail::check(raftyard_node_shutdown(handle()));
     }
+    // Fails the requests in flight at once, unless this is a cluster. Use it if the other nodes may have stopped first.
+    void shutdown_now() const {
+        announce_shutdown();
+        detail::check(raftyard_node_shutdown_now(handle()));
+    }
     // Hands this node's leaders to other nodes, waits for that for at most `timeout`, and then shuts the node down.
     void shutdown_gracefully(std::chrono::microseconds timeout) const {
         auto microseconds = detail::microseconds(timeout);

@@ -82,6 +82,7 @@ fn a_group_that_starts_closed_opens_only_on_request_and_can_be_removed() {
         let node = probe.start(builder(&cluster).start_closed(true), is_store);
         node.create_or_join_group(GROUP, vec![NodeId(1)], None).wait().unwrap();
         assert!(failure(&node).contains("closed") && !probe.has_seen("open"));
+        assert_eq!(node.group(GROUP).first_index().wait(), Ok(LogIndex(101)));
         node.group(GROUP).restart().wait().unwrap();
         write(&node, GROUP);
         assert_eq!(probe.state().count, 16);
@@ -115,7 +116,7 @@ fn a_replica_replays_everything_that_it_had_applied_without_a_leader() {
         }
         let status = || node.group(GROUP).status().wait().unwrap();
         assert!(status().commit_index >= last);
-        wait_until("the replay", || status().applied_index >= last);
+        assert_eq!(node.group(GROUP).when_applied(last).wait().unwrap()[0].index, last);
         assert_eq!(probe.state().count, count);
     }
 }

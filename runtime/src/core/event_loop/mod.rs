@@ -102,6 +102,8 @@ pub struct Core {
     /// The held connections whose identity has become durable in this turn.
     releases: Vec<LinkId>,
     shutdowns: Vec<Reply<()>>,
+    /// Whether a shutdown fails the requests in flight.
+    is_hurried: bool,
     /// Whether a shutdown waits only for the writes that the log has already started.
     is_flushing: bool,
     pub(super) responses: Responses,
@@ -164,6 +166,7 @@ impl Core {
             following: Following::default(),
             releases: Vec::new(),
             shutdowns: Vec::new(),
+            is_hurried: false,
             is_flushing: false,
             responses: Responses::default(),
             snapshot_loader: SnapshotLoader::default(),

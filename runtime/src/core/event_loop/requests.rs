@@ -100,6 +100,7 @@ impl Core {
             | Request::Drain { .. }
             | Request::LimitSnapshots { .. }
             | Request::PaceSnapshots { .. }
+            | Request::HurryShutdown
             | Request::Shutdown { .. } => self.handle_node_request(now, request),
             Request::Status { .. }
             | Request::ApplyStatus { .. }
@@ -284,6 +285,7 @@ impl Core {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }
             Request::PaceSnapshots { bytes_per_second } => self.host.cx.snapshot_pace = bytes_per_second,
+            Request::HurryShutdown => self.is_hurried = true,
             Request::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;

@@ -79,18 +79,20 @@ impl Core {
     /// Completes a shutdown once every caller has a response, that is, once the proposals in flight are applied or have expired.
     /// Appends from other leaders may still be in flight. They were not acknowledged, so those leaders send them again.
     ///
-    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash.
+    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash. A hurried
+    /// shutdown does not wait for other nodes.
     pub(super) fn end_shutdown(&mut self) {
         let cramped = self.host.log.wal.is_confined();
-        if cramped && self.host.cx.phase == Phase::Stopping {
-            for group in self.host.replicas.iter_mut().filter(|group| group.raft.has_to_persist()) {
+        let is_hurried = self.is_hurried;
+        if (cramped || is_hurried) && self.host.cx.phase == Phase::Stopping {
+            for group in self.host.replicas.iter_mut().filter(|group| is_hurried || group.raft.has_to_persist()) {
                 group.fail_pending(Unknown::Stopped, &mut self.host.cx.outputs);
             }
         }
         let created = self.lifecycle.is_idle(&self.host.replicas) || cramped;
         let finished = || created && self.host.replicas.iter().all(|group| group.next_expiry().is_none());
         self.is_flushing = self.host.cx.phase == Phase::Stopping
-            && (cramped || !self.calls.is_forwarding(self.host.cx.now))
+            && (cramped || is_hurried || !self.calls.is_forwarding(self.host.cx.now))
             && finished();
         if self.is_flushing && self.host.cx.config.replay_on_open {
             record_all_commits(&self.host.replicas, &mut self.host.log);

@@ -193,6 +193,14 @@ impl ReplicaTable {
         if self[row].runs() { Ok(row) } else { Err(Unavailable::GroupFailed) }
     }
 
+    /// Like [`available`](Self::available), but also finds a replica that has failed or is closed.
+    pub(super) fn running_or_failed(&self, cx: &Context, group: GroupId) -> Result<Row, Unavailable> {
+        cx.check_running()?;
+        let row = *self.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        let has_log = self[row].runs() || matches!(self[row].state(), ReplicaState::Failed(_));
+        if has_log { Ok(row) } else { Err(Unavailable::GroupFailed) }
+    }
+
     /// Notes how many bytes of entries were recorded for a group, and in which batch.
     pub(super) fn note_recorded(&mut self, row: Row, seq: BatchSeq, bytes: usize) {
         self.recorded.note(row, seq);
