@@ -115,34 +115,14 @@ func (d *disk) close() {
 	}
 
 	if d.node != nil {
-		d.closeBusyGroups()
-		if err := d.node.Close(); err != nil {
+		// The futures of the requests in flight have already failed.
+		if err := d.node.CloseNow(); err != nil {
 			logger.Error("the log in %s has not stopped cleanly: %v", d.home, err)
 		}
 	}
 	if d.registry != nil {
 		d.registry.close()
 	}
-}
-
-// closeBusyGroups fails the requests in flight, whose futures have already failed. The library's shutdown would wait
-// for those requests, which cannot succeed if the peers have stopped first.
-func (d *disk) closeBusyGroups() {
-	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
-	defer cancel()
-
-	// An error here only makes the shutdown wait, and the shutdown reports its own result.
-	statuses, _ := fetch(ctx, d.node.Groups)
-	for _, status := range statuses {
-		if d.isBusy(status) {
-			retry(ctx, func() error { return d.node.Group(status.Group).Close(ctx) })
-		}
-	}
-}
-
-func (d *disk) isBusy(status raftyard.GroupStatus) bool {
-	hasRequests := d.registry != nil && d.registry.slot(status.Group).unanswered.Load() > 0
-	return hasRequests || status.LastIndex > status.CommitIndex
 }
 
 // fail reports EIO whatever the reason is. Applications recognise a bad disk by that text, and exit on other errors.

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"sync/atomic"
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/layout"
@@ -17,8 +16,6 @@ import (
 type group struct {
 	raftyard.Group
 	replica *replica
-	// unanswered belongs to the raft's slot.
-	unanswered *atomic.Int64
 }
 
 func (g group) Status(ctx context.Context) (raftyard.GroupStatus, error) {
@@ -42,12 +39,6 @@ func (g group) Adopt(ctx context.Context, config raftyard.GroupConfig, at raftya
 	return g.Group.Adopt(ctx, config, at)
 }
 
-func (g group) ReadBarrier(ctx context.Context, mode raftyard.ReadMode) (uint64, error) {
-	g.unanswered.Add(1)
-	defer g.noteAnswer(ctx)
-	return g.Group.ReadBarrier(ctx, mode)
-}
-
 func (g group) TransferLeadership(ctx context.Context, to uint64) error {
 	status, err := g.Group.Status(ctx)
 	if err != nil {
@@ -57,16 +48,7 @@ func (g group) TransferLeadership(ctx context.Context, to uint64) error {
 	resume := g.replica.leadership.lease.suspend()
 	defer resume()
 
-	g.unanswered.Add(1)
-	defer g.noteAnswer(ctx)
 	return g.Group.TransferLeadership(ctx, logOf(status, to, 0))
-}
-
-// noteAnswer keeps counting a request whose context has ended, because the library's group still holds that request.
-func (g group) noteAnswer(ctx context.Context) {
-	if ctx.Err() == nil {
-		g.unanswered.Add(-1)
-	}
 }
 
 func (g group) ForceMembership(ctx context.Context, learners []raftyard.Member) (uint64, error) {

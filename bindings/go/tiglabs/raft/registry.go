@@ -69,8 +69,6 @@ type slot struct {
 	marker  markerWatch
 	// isDeleting may be read without the lock.
 	isDeleting atomic.Bool
-	// unanswered counts the reads and leadership transfers that may be waiting in the group. It needs no lock either.
-	unanswered atomic.Int64
 	record
 }
 

@@ -80,7 +80,7 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	if r.disk, r.releaseDisk, err = h.disks.acquireFor(r.dir, &config); err != nil {
 		return nil, err
 	}
-	r.group = group{r.disk.node.Group(config.ID), r, &r.disk.registry.slot(config.ID).unanswered}
+	r.group = group{r.disk.node.Group(config.ID), r}
 	r.survey.replica = r
 	r.bindings.replica = r
 

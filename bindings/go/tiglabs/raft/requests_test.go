@@ -293,11 +293,12 @@ func TestStopDoesNotWaitForARequestThatNeedsAStoppedPeer(t *testing.T) {
 				defer close(returned)
 				request(r)
 			}()
-			c.until(func() bool { return r.group.unanswered.Load() > 0 || isClosed(returned) })
 
-			// The request reaches the library during this round trip.
-			_, err := r.status()
-			c.must(err)
+			// The request reaches the library during these round trips.
+			for range 20 {
+				_, err := r.status()
+				c.must(err)
+			}
 
 			// Close returns the result of its first call.
 			log := n.mainDisk().node
