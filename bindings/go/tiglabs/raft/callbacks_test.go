@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"raftyard/tiglabs/raft/proto"
 )
@@ -46,19 +47,37 @@ func TestFollowerLearnsOfEachLeaderBeforeItsCommands(t *testing.T) {
 		}
 	}
 	c.createAll().submit("a")
-
-	// The commands that arrive before CreateRaft has returned count as a replay, which announces no leader.
-	for _, n := range c.nodes[1:] {
-		c.peers = append(c.peers, proto.Peer{ID: n.node})
-		n.create(journalState{})
-		c.change(proto.ConfAddNode, proto.Peer{ID: n.node})
-		c.awaitVoters()
-	}
+	c.grow()
 	c.nodes[2].awaits("a")
 
 	c.nodes[1].takesOver()
 	c.replicate("b")
 	c.equal(c.nodes[2].journal.calls(), []string{"call 1", "call a", "call 0", "call 2", "call b"})
+}
+
+func TestCommandThatArrivesDuringCreateRaftFollowsHandleLeaderChange(t *testing.T) {
+	c := newCluster(t, 3, 1, calm).createAll()
+	c.grow()
+	n := c.nodes[2]
+	c.submit("replayed")
+	n.awaits("replayed")
+	c.must(n.RemoveRaft(testID))
+	index := c.submit("missed")
+
+	c.prepare = func(n *testNode, j *journal) {
+		j.onLeader = func(leader uint64) { j.note("call ", leader) }
+		j.onApply = func(command string, _ uint64) error {
+			j.note("call ", command)
+			for deadline := time.Now().Add(patience); n.CommittedIndex(testID) < index && time.Now().Before(deadline); {
+				time.Sleep(time.Millisecond)
+			}
+			return nil
+		}
+	}
+	n.create(journalState{})
+
+	n.awaits("replayed", "missed")
+	c.equal(n.journal.calls(), []string{"call replayed", "call 1", "call missed"})
 }
 
 func TestRemoveRaftWaitsForApplySnapshotAndReportsTheRemoval(t *testing.T) {

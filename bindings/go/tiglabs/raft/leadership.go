@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"raftyard"
 )
@@ -18,6 +19,8 @@ type reign struct {
 	ctx context.Context
 	// isAnnounced is set once HandleLeaderChange has returned.
 	isAnnounced atomic.Bool
+	// noticed is closed after that call, or once the call has been skipped.
+	noticed chan struct{}
 }
 
 // leadership caches the leader. It does not use the engine's callback, which would wait for a blocked Apply.
@@ -81,7 +84,7 @@ func (l *leadership) update(r *replica, leader, term uint64) {
 		l.endReign()
 	}
 
-	next := &reign{leader: leader, term: term}
+	next := &reign{leader: leader, term: term, noticed: make(chan struct{})}
 	next.ctx, l.endReign = context.WithCancel(r.ctx)
 
 	leads := leader == r.host.config.NodeID
@@ -94,6 +97,8 @@ func (l *leadership) update(r *replica, leader, term uint64) {
 	l.current.Store(next)
 
 	l.notices.add(func() {
+		defer close(next.noticed)
+
 		// There was an election between any two leaders.
 		l.announce(r, NoLeader)
 
@@ -121,10 +126,11 @@ func (l *leadership) awaitAnnouncement(r *replica, term uint64) {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(r.ctx, r.host.config.electionTimeout())
-	defer cancel()
-	l.notices.add(cancel)
-	<-ctx.Done()
+	select {
+	case <-current.noticed:
+	case <-time.After(r.host.config.electionTimeout()):
+	case <-r.ctx.Done():
+	}
 }
 
 func (l *leadership) announce(r *replica, leader uint64) {

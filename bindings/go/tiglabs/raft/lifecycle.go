@@ -80,7 +80,7 @@ func (l *lifecycle) open() (err error) {
 	}
 	l.isOpen.Store(true)
 	l.leadership.yields.Store(l.exists && l.dir == "")
-	l.machine.replayEnd.Store(0)
+	l.machine.endReplay()
 	handle.Bind(l.handle, l.logState)
 	if l.adoption != nil {
 		return nil

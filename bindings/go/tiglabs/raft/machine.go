@@ -43,6 +43,10 @@ type machine struct {
 	// replayEnd is the last index that CreateRaft replays, and is 0 afterwards. Until then, the application has no
 	// handle for its raft, and expects only Apply and ApplyMemberChange.
 	replayEnd atomic.Uint64
+	// overtaken ends when the library offers an entry after replayEnd. That entry waits until replayed is closed.
+	overtaken context.Context
+	overtake  context.CancelFunc
+	replayed  chan struct{}
 	// term is the last term whose leader was announced before a command.
 	term atomic.Uint64
 	// owesSnapshot is set if the replica opens only after CreateRaft has returned. Only the lifecycle uses it.
@@ -73,7 +77,7 @@ func (m *machine) OnOpen(_ raftyard.Position, members *raftyard.Membership, _ ui
 func (m *machine) Apply(commands []*raftyard.Command) error {
 	for _, command := range commands {
 		if command.Term != m.term.Load() {
-			m.enterTerm(command.Term)
+			m.enterTerm(command.Position)
 		}
 		if err := m.deliver(command.Index, command.Data); err != nil {
 			return markClosing(err)
@@ -82,17 +86,35 @@ func (m *machine) Apply(commands []*raftyard.Command) error {
 	return nil
 }
 
-func (m *machine) enterTerm(term uint64) {
-	if !m.isReplaying() {
-		m.term.Store(term)
-		m.replica.leadership.awaitAnnouncement(m.replica, term)
+// enterTerm precedes the delivery of an entry. As in tiglabs/raft, every entry after the replay follows the call of
+// HandleLeaderChange for its sender.
+func (m *machine) enterTerm(next raftyard.Position) {
+	if end := m.replayEnd.Load(); end > 0 {
+		if next.Index <= end {
+			return
+		}
+
+		m.overtake()
+		select {
+		case <-m.replayed:
+		case <-m.replica.ctx.Done():
+			return
+		}
 	}
+
+	m.term.Store(next.Term)
+	m.replica.leadership.awaitAnnouncement(m.replica, next.Term)
+}
+
+func (m *machine) endReplay() {
+	m.replayEnd.Store(0)
+	close(m.replayed)
 }
 
 func (m *machine) isReplaying() bool { return m.replayEnd.Load() > 0 }
 
 func (m *machine) ApplyMembership(members *raftyard.Membership) error {
-	m.enterTerm(unknownTerm)
+	m.enterTerm(raftyard.Position{Index: members.Index, Term: unknownTerm})
 	m.replica.peers.setMembers(members)
 	op, _ := decode(members.Context) // deliver reports an error.
 	if op.change != nil && op.change.Type == proto.ConfAddNode && members.Index > m.delivered.Load() {

@@ -3,8 +3,8 @@
 package raft
 
 import (
+	"context"
 	"errors"
-	"math"
 	"time"
 
 	"raftyard"
@@ -48,43 +48,63 @@ func (o opening) replay() error {
 	if err := o.machine.replayTail(); err != nil {
 		return err
 	}
-	if err := o.restart(); err != nil && !isAny(err, raftyard.ErrNotReopened) {
+
+	// Once the group is open, a leader may raise its commit index.
+	closed, err := fetch(o.ctx, o.group.Status)
+	if err != nil {
+		return err
+	}
+	commit := min(closed.CommitIndex, closed.DurableIndex)
+	if o.machine.isReplaying() {
+		o.machine.replayEnd.Store(max(commit, 1))
+	}
+
+	if err := o.restart(closed); err != nil && !isAny(err, raftyard.ErrNotReopened) {
 		return err
 	}
 	o.isOpen.Store(true)
 
-	commit := uint64(math.MaxUint64)
-	return retry(o.ctx, func() error {
-		status, err := o.status()
-		commit = min(commit, status.CommitIndex, status.DurableIndex)
-		if o.machine.isReplaying() {
-			o.machine.replayEnd.Store(max(commit, 1))
-		}
+	return retry(o.ctx, func() error { return o.awaitReplay(commit) })
+}
 
-		switch {
-		case status.Role == raftyard.RoleFailed && o.machine.hasFailedTransfer.Load():
-		case status.Role == raftyard.RoleFailed:
-			return errors.New(status.Failure)
-		case status.AppliedIndex < commit:
-			return raftyard.ErrNotReady
-		}
+func (o opening) awaitReplay(commit uint64) error {
+	status, err := o.status()
+	switch {
+	case err != nil, status.Role == raftyard.RoleFailed && o.machine.hasFailedTransfer.Load():
 		return err
-	})
+	case status.Role == raftyard.RoleFailed:
+		return errors.New(status.Failure)
+	}
+
+	// The library may have discarded the log.
+	commit = min(commit, status.CommitIndex, status.DurableIndex)
+	if status.AppliedIndex >= commit {
+		return nil
+	}
+
+	// The library counts no entry of a batch as applied while a later entry of that batch waits for CreateRaft.
+	err = o.group.WaitApplied(o.machine.overtaken, commit)
+	switch {
+	case o.ctx.Err() != nil:
+		return context.Cause(o.ctx)
+	case err == nil || o.machine.overtaken.Err() != nil:
+		raise(&o.machine.applied, commit)
+		return nil
+	case isAny(err, raftyard.ErrReplicaStopped):
+		// The next status has the reason.
+		return raftyard.ErrNotReady
+	}
+	return err
 }
 
 // restart tries Applied first, because the library accepts an index beyond the log after an interrupted snapshot.
-func (o opening) restart() error {
+func (o opening) restart(closed raftyard.GroupStatus) error {
 	err := o.group.Restart(o.host.ctx)
-	if !isAny(err, raftyard.ErrNotReopened) {
+	if !isAny(err, raftyard.ErrNotReopened) || o.config.Applied <= closed.LastIndex {
 		return err
 	}
 
-	status, statusErr := fetch(o.ctx, o.group.Status)
-	if statusErr != nil || o.config.Applied <= status.LastIndex {
-		return err
-	}
-
-	o.rewind(status.CommitIndex)
+	o.rewind(closed.CommitIndex)
 	return o.group.Restart(o.host.ctx)
 }
 

@@ -90,6 +90,8 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: r.disk.budget,
 	}
 	r.machine = machine{replica: r, app: config.StateMachine, tail: r.disk.registry.tail(config.ID)}
+	r.machine.overtaken, r.machine.overtake = context.WithCancel(r.ctx)
+	r.machine.replayed = make(chan struct{})
 	r.machine.reset(config.Applied)
 	r.membership.replica, r.truncation.replica = r, r
 	r.forcing.replica = r

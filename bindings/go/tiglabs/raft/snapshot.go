@@ -210,7 +210,7 @@ func installSnapshot(m *machine, frames frameReader, end streamEnd, at *raftyard
 	if !end.has(frameEnd) {
 		return errors.New("the sender could not read its snapshot, and will try again")
 	}
-	m.enterTerm(unknownTerm)
+	m.enterTerm(raftyard.Position{Index: at.Position.Index, Term: unknownTerm})
 
 	start, err := frames.next(frameStart)
 	if err != nil {
