@@ -35,9 +35,6 @@ type leadership struct {
 	// announced is the argument of the last HandleLeaderChange. Only the notices use it.
 	announced uint64
 
-	// yields is set for a restarted replica with a MemoryStorage until it knows a leader. In tiglabs/raft, such a
-	// replica has an empty log, and so never leads first.
-	yields atomic.Bool
 	// isDeparting hides the successor of a leader that is removing itself.
 	isDeparting atomic.Bool
 	// victories counts the reigns of this replica.
@@ -57,7 +54,7 @@ func (l *leadership) refresh(r *replica) (raftyard.GroupStatus, error) {
 	}
 
 	leader := status.Leader
-	if status.Role == raftyard.RoleLeader && l.yields.Load() || l.hasLeft(r, status) {
+	if l.hasLeft(r, status) {
 		leader = NoLeader
 	}
 

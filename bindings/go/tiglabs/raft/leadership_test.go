@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage"
 )
 
@@ -169,4 +170,29 @@ func TestPreVoteKeepsTheTermOfAnIsolatedReplica(t *testing.T) {
 	term := n.Status(testID).Term
 	c.until(func() bool { return n.Status(testID).State == "StateCandidate" })
 	c.equal(n.Status(testID).Term, term)
+}
+
+func TestRestartedMemoryStorageKeepsTheLeadershipThatItHasWon(t *testing.T) {
+	c := newCluster(t, 3, 3, smallSegments, calm)
+	c.peers = []proto.Peer{{ID: 1, Priority: 1}, {ID: 2, Priority: 3}, {ID: 3, Priority: 2}}
+	create := func(n *testNode) {
+		config := n.raftConfig(journalState{})
+		config.Storage = storage.DefaultMemoryStorage()
+		c.must(n.CreateRaft(config))
+	}
+	for _, n := range c.nodes {
+		create(n)
+	}
+	c.replicate("a")
+
+	for _, n := range c.nodes {
+		n.Stop()
+	}
+	for _, n := range c.nodes {
+		n.start()
+		create(n)
+	}
+
+	c.must(errorOf(c.nodes[1].TryToLeader(testID)))
+	c.equal(c.leader().node, uint64(2))
 }

@@ -79,7 +79,6 @@ func (l *lifecycle) open() (err error) {
 		return err
 	}
 	l.isOpen.Store(true)
-	l.leadership.yields.Store(l.exists && l.dir == "")
 	l.machine.endReplay()
 	handle.Bind(l.handle, l.logState)
 	if l.adoption != nil {
@@ -182,14 +181,6 @@ func (l *lifecycle) inspect(isTick bool) {
 	l.bind(isTick)
 
 	status, err := l.leadership.refresh(l.replica)
-	if l.leadership.yields.Load() && status.Leader != NoLeader {
-		if i := slices.IndexFunc(status.Peers, isInContact); i >= 0 {
-			// If the transfer fails, this replica can safely lead.
-			l.handOver(l.ctx, status.Peers[i].Node)
-		}
-		l.leadership.yields.Store(false)
-		status, err = l.leadership.refresh(l.replica)
-	}
 	if status.Leader != NoLeader {
 		l.leaderless = time.Time{}
 	} else if l.leaderless.IsZero() {
