@@ -55,6 +55,7 @@ func (l *lifecycle) run(opened chan<- error) {
 	opened <- nil
 	opening{l.replica, l.slot}.resume()
 	l.adopt()
+	l.awaitFate()
 	for isTick := true; l.ctx.Err() == nil; {
 		l.inspect(isTick)
 		isTick = false
@@ -78,10 +79,11 @@ func (l *lifecycle) open() (err error) {
 	if l.exists, err = (opening{l.replica, l.slot}).open(); err != nil {
 		return err
 	}
-	l.isOpen.Store(true)
+	isBlank := l.survey.isBlank.Load()
+	l.isOpen.Store(!isBlank)
 	l.machine.endReplay()
 	handle.Bind(l.handle, l.logState)
-	if l.adoption != nil {
+	if l.adoption != nil || isBlank {
 		return nil
 	}
 
@@ -110,6 +112,34 @@ func (l *lifecycle) adopt() {
 	l.leaderless = time.Now()
 	if l.exists, err = l.adoption.run(func() { l.report(raftyard.GroupStatus{}) }); err != nil && l.host.ctx.Err() == nil {
 		l.stop(fmt.Errorf("the log in %s cannot be adopted: %w", l.dir, err))
+	}
+}
+
+// awaitFate returns once a blank replica has reopened or deleted its log, or has stopped.
+func (l *lifecycle) awaitFate() {
+	if !l.survey.isBlank.Load() {
+		return
+	}
+
+	l.leaderless = time.Now()
+	for l.ctx.Err() == nil {
+		exists, reason, err := opening{l.replica, l.slot}.settleBlank()
+		if err != nil && l.host.ctx.Err() == nil {
+			l.stop(err)
+		}
+		if reason == nil {
+			l.exists = exists
+			l.isOpen.Store(err == nil)
+			return
+		}
+		l.noteCreation(reason)
+
+		select {
+		case <-l.ticks:
+			l.report(raftyard.GroupStatus{})
+		case <-l.changed:
+		case <-l.ctx.Done():
+		}
 	}
 }
 

@@ -39,13 +39,23 @@ func (o opening) open() (exists bool, err error) {
 	case err != nil:
 		return false, err
 	case exists:
-		return true, o.reopen()
+		return o.openExisting()
 	case o.adoption == nil:
 		o.rewind(0)
 	case o.adoption.isAlone():
 		return o.adoption.run(func() {})
 	}
 	return false, nil
+}
+
+func (o opening) openExisting() (exists bool, err error) {
+	switch isBlank, err := o.isBlank(); {
+	case err != nil:
+		return false, err
+	case isBlank:
+		return o.openBlank()
+	}
+	return true, o.reopen()
 }
 
 // claim checks the directory against the log. A directory without a marker asks for an empty log.

@@ -174,7 +174,9 @@ func (s *slot) delete(ctx context.Context) error {
 	s.isDeleting.Store(true)
 	defer s.isDeleting.Store(false)
 
-	logger.Info("raft %d: deleting its log, because %s no longer has its marker", s.group.ID(), s.Dir)
+	if s.Dir != "" {
+		logger.Info("raft %d: deleting its log, because %s no longer has its marker", s.group.ID(), s.Dir)
+	}
 	status, _ := fetch(ctx, s.group.Status) // The group may never have been created.
 	if err := removeGroup(ctx, s.group); err != nil {
 		return err

@@ -4,7 +4,7 @@ package raft
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"time"
 
 	"raftyard"
@@ -73,7 +73,7 @@ func (o opening) awaitReplay(commit uint64) error {
 	case err != nil, status.Role == raftyard.RoleFailed && o.machine.hasFailedTransfer.Load():
 		return err
 	case status.Role == raftyard.RoleFailed:
-		return errors.New(status.Failure)
+		return fmt.Errorf("%w: %s", raftyard.ErrNotReopened, status.Failure)
 	}
 
 	// The library may have discarded the log.

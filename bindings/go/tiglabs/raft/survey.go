@@ -48,6 +48,8 @@ type raftReport struct {
 	HasDoubts bool
 	// Highest is the highest replica id that the server has used.
 	Highest uint64
+	// IsBlank is set if a stopped replica has no data, and would start empty together with its peers.
+	IsBlank bool
 	// Log and FirstLeader describe a waiting or running replica.
 	Log, FirstLeader uint64
 
@@ -64,6 +66,7 @@ type raftReport struct {
 type survey struct {
 	replica   *replica
 	isWaiting atomic.Bool
+	isBlank   atomic.Bool
 	// wanted is the lowest id that a waiting replica could take in place of the member lost, which it must not use.
 	wanted, lost atomic.Uint64
 	// reports maps a NodeID to its last raftReport.
@@ -127,7 +130,8 @@ func (s *survey) note(server uint64, peer raftReport) {
 	stored, _ := s.reports.Swap(server, peer)
 	old, _ := stored.(raftReport)
 
-	if old.State != peer.State || old.Replica != peer.Replica || old.Index != peer.Index || len(old.Added) != len(peer.Added) {
+	hasNewState := old.State != peer.State || old.IsBlank != peer.IsBlank
+	if hasNewState || old.Replica != peer.Replica || old.Index != peer.Index || len(old.Added) != len(peer.Added) {
 		offer(s.replica.changed, struct{}{})
 	}
 }
@@ -163,6 +167,7 @@ func (s *survey) report(ctx context.Context) raftReport {
 	}
 
 	own.State = stateStopped
+	own.IsBlank = s.isBlank.Load()
 	if published := r.bindings.published.Load(); published != 0 {
 		if status, err := fetch(ctx, r.group.Group.Status); err == nil && status.Replica == published {
 			own.State = stateRunning

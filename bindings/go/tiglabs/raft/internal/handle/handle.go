@@ -23,11 +23,28 @@ type State struct {
 
 // Log reads the log of a running raft, and rejects changes.
 type Log struct {
-	read atomic.Pointer[func() (State, error)]
+	read      atomic.Pointer[func() (State, error)]
+	isCleared atomic.Bool
 }
 
 // Bind connects the handle to a raft.
-func Bind(log *Log, read func() (State, error)) { log.read.Store(&read) }
+func Bind(log *Log, read func() (State, error)) {
+	log.read.Store(&read)
+	log.isCleared.Store(false)
+}
+
+// Clear asks the next CreateRaft for an empty log. It fails if the handle is connected to a raft.
+func Clear(log *Log) error {
+	if log.read.Load() != nil {
+		return errShared
+	}
+
+	log.isCleared.Store(true)
+	return nil
+}
+
+// IsCleared reports whether Clear was called since the last Bind.
+func IsCleared(log *Log) bool { return log.isCleared.Load() }
 
 func (l *Log) state() (State, error) {
 	if read := l.read.Load(); read != nil {
