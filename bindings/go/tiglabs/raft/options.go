@@ -43,7 +43,7 @@ func (c *Config) nodeOptions() (raftyard.Options, error) {
 		"proposals_max":               fmt.Sprint(2 * nodeCommandsMax),
 		"mailbox_bytes_max":           fmt.Sprint(2 * nodeBytesMax),
 		"uncommitted_bytes_max":       fmt.Sprint(4 * raftBytesMax),
-		"entry_bytes_max":             fmt.Sprint(raftBytesMax + envelopeBytes),
+		"entry_bytes_max":             fmt.Sprint(commandBytesMax + envelopeBytes),
 		"proposal_timeout":            "24h",
 		"snapshot_timeout":            "1m",
 		"engine_close_timeout":        text(stopTimeout),

@@ -17,6 +17,9 @@ const (
 	raftBytesMax    = 32 * MB
 )
 
+// commandBytesMax fits into a segment and a send buffer of the default size, and into the frames that 0.1.5 accepts.
+const commandBytesMax = 48 * MB
+
 // budget limits the commands in flight. The last command may exceed bytesMax, so that large commands cannot starve.
 type budget struct {
 	countMax, bytesMax int

@@ -33,6 +33,21 @@ func TestFutureCarriesTheResultOfApply(t *testing.T) {
 	c.equal(errors.Is(errorOf(n.Submit(testID, make([]byte, 3*MB))), raftyard.ErrTooLarge), true)
 }
 
+func TestCommandOf48MiBIsReplicatedAndReplayed(t *testing.T) {
+	c := newCluster(t, 2, 1, calm, func(config *Config) { config.Options = nil }).createAll()
+	c.grow()
+	c.equal(errors.Is(errorOf(c.leader().Submit(testID, make([]byte, 48*MB+1))), raftyard.ErrTooLarge), true)
+
+	command := strings.Repeat("x", 48*MB)
+	c.submit(command)
+	n := c.nodes[1]
+	n.awaits(command)
+
+	n.start()
+	n.create(journalState{})
+	n.awaits(command)
+}
+
 func TestPanicStopsOnlyItsRaft(t *testing.T) {
 	for name, crash := range map[string]func(){"broken": func() { panic("broken") }, "panicked": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
