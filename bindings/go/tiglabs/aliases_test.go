@@ -17,29 +17,44 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "rewrite the packages in aliases/")
+var update = flag.Bool("update", false, "rewrite the packages in aliases/ and cubefs/")
+
+// aliasRoots has the directory of the top package under the original's module name, and under that of CubeFS.
+var aliasRoots = []string{"aliases", "cubefs/depends/tiglabs/raft"}
 
 func TestAliasesCoverEveryExportedName(t *testing.T) {
 	for _, dir := range []string{"", "logger", "proto", "storage", "storage/wal", "util", "util/log"} {
-		path := filepath.Join("aliases", dir, "aliases.go")
 		want, err := aliasesOf(filepath.Join("raft", dir))
-		if err == nil && *update {
-			err = errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, want, 0o644))
-		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got, _ := os.ReadFile(path); !bytes.Equal(got, want) {
-			t.Errorf("%s is stale; run go test ./tiglabs -update", path)
+
+		for _, root := range aliasRoots {
+			checkGenerated(t, filepath.Join(root, dir, "aliases.go"), want)
 		}
 	}
 }
 
+func checkGenerated(t *testing.T, path string, want []byte) {
+	if *update {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, want, 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, _ := os.ReadFile(path); !bytes.Equal(got, want) {
+		t.Errorf("%s is stale; run go test ./tiglabs -update", path)
+	}
+}
+
 func TestPackagesAndAliasesCompileWithoutCgo(t *testing.T) {
-	build := exec.Command("go", "build", "./...")
-	build.Dir, build.Env = "aliases", append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=")
-	if output, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, output)
+	for i, path := range []string{"github.com/tiglabs/raft", "github.com/cubefs/cubefs/depends/tiglabs/raft"} {
+		build := exec.Command("go", "build", path, "./...")
+		build.Dir = aliasRoots[i]
+		build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=")
+
+		if output, err := build.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
 	}
 }
 
