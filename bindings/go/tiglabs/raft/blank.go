@@ -88,6 +88,7 @@ func (o opening) settleBlank() (exists bool, reason, err error) {
 			"for those that are lost", awaited), nil
 	}
 
+	o.leadership.yields.Store(true)
 	if err := o.reopen(); isAny(err, raftyard.ErrNotReopened) {
 		return true, errors.New("its log was truncated, and no peer can send a snapshot; start the other nodes, or " +
 			"clear the MemoryStorage on all nodes with ApplySnapshot to start empty"), nil

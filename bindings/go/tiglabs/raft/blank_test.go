@@ -4,6 +4,7 @@ package raft
 
 import (
 	"testing"
+	"time"
 
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage"
@@ -93,6 +94,16 @@ func TestClearedMemoryStorageStartsEmptyOnlyIfNoPeerHasTheData(t *testing.T) {
 
 	restartInMemory(true, c.nodes...)
 	c.continuesWith("new")
+}
+
+func TestClearedLeaderLetsThePeerWithTheDataLead(t *testing.T) {
+	c := newCluster(t, 2, 2, smallSegments, func(config *Config) { config.TickInterval = 300 * time.Millisecond })
+	c.peers[0].Priority = 1
+	c.inMemory()
+	former := c.nodes[0]
+
+	restartInMemory(true, former)
+	c.until(func() bool { return c.nodes[1].IsLeader(testID) })
 }
 
 func TestFormerMemberJoinsARaftThatHasStartedEmptyWithoutIt(t *testing.T) {

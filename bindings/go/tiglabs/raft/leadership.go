@@ -35,6 +35,9 @@ type leadership struct {
 	// announced is the argument of the last HandleLeaderChange. Only the notices use it.
 	announced uint64
 
+	// yields is set for a blank replica that has reopened, until it knows a leader. In tiglabs/raft, such a replica has an
+	// empty log, and so cannot win against the peer that has the data.
+	yields atomic.Bool
 	// isDeparting hides the successor of a leader that is removing itself.
 	isDeparting atomic.Bool
 	// victories counts the reigns of this replica.
@@ -54,7 +57,7 @@ func (l *leadership) refresh(r *replica) (raftyard.GroupStatus, error) {
 	}
 
 	leader := status.Leader
-	if l.hasLeft(r, status) {
+	if status.Role == raftyard.RoleLeader && l.yields.Load() || l.hasLeft(r, status) {
 		leader = NoLeader
 	}
 

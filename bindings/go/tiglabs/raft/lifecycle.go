@@ -211,6 +211,12 @@ func (l *lifecycle) inspect(isTick bool) {
 	l.bind(isTick)
 
 	status, err := l.leadership.refresh(l.replica)
+	if l.leadership.yields.Load() && status.Leader != NoLeader {
+		// If no peer takes over, this replica can safely lead.
+		resign(l.replica, status)
+		l.leadership.yields.Store(false)
+		status, err = l.leadership.refresh(l.replica)
+	}
 	if status.Leader != NoLeader {
 		l.leaderless = time.Time{}
 	} else if l.leaderless.IsZero() {
