@@ -80,7 +80,7 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	if r.disk, r.releaseDisk, err = h.disks.acquireFor(r.dir, &config); err != nil {
 		return nil, err
 	}
-	r.group = group{r.disk.node.Group(config.ID), r, &r.disk.registry.slot(config.ID).unanswered}
+	r.group = group{r.disk.node.Group(config.ID), r}
 	r.survey.replica = r
 	r.bindings.replica = r
 
@@ -90,6 +90,8 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: r.disk.budget,
 	}
 	r.machine = machine{replica: r, app: config.StateMachine, tail: r.disk.registry.tail(config.ID)}
+	r.machine.overtaken, r.machine.overtake = context.WithCancel(r.ctx)
+	r.machine.replayed = make(chan struct{})
 	r.machine.reset(config.Applied)
 	r.membership.replica, r.truncation.replica = r, r
 	r.forcing.replica = r
