@@ -3,9 +3,11 @@
 package raft
 
 import (
+	"encoding/binary"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -34,4 +36,34 @@ func TestDirectoriesArePrivate(t *testing.T) {
 	}
 	n.start()
 	expectPrivate(own...)
+}
+
+// A sync has no visible effect, so this test watches for the open that precedes it.
+func TestCreateRaftSyncsTheParentOfItsDirectory(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	n := c.nodes[0]
+
+	watcher, err := syscall.InotifyInit1(syscall.IN_NONBLOCK | syscall.IN_CLOEXEC)
+	c.must(err)
+	defer syscall.Close(watcher)
+	_, err = syscall.InotifyAddWatch(watcher, filepath.Dir(n.dir), syscall.IN_OPEN)
+	c.must(err)
+
+	n.create(journalState{})
+
+	buffer := make([]byte, 64*KB)
+	size, err := syscall.Read(watcher, buffer)
+	c.must(err)
+
+	// Only an event for the watched directory itself has no name.
+	for events := buffer[:size]; len(events) > 0; {
+		var event syscall.InotifyEvent
+		header, err := binary.Decode(events, binary.NativeEndian, &event)
+		c.must(err)
+		if event.Len == 0 {
+			return
+		}
+		events = events[header+int(event.Len):]
+	}
+	t.Fatal("a power failure could remove the raft's directory")
 }

@@ -243,9 +243,14 @@ func (s *slot) bind(dir string, token uint64) error {
 	return s.marker.start(filepath.Join(dir, markerName))
 }
 
-// store syncs the marker and its directory. On Linux, that also makes the entry of a new directory durable.
 func (s *slot) store(next record) error {
 	if err := s.journal.set(s.name(recordSuffix), next); err != nil || next.Dir == "" {
+		return err
+	}
+
+	// If a power failure removed a new directory, the raft would count as deleted, and would lose its log. This sync
+	// precedes the marker, because a retry that finds the marker stores nothing.
+	if err := syncDir(filepath.Dir(next.Dir)); err != nil {
 		return err
 	}
 	return writeJSON(filepath.Join(next.Dir, markerName), next)
