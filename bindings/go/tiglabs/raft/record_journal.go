@@ -29,6 +29,9 @@ const (
 
 var errCorruptJournal = errors.New("the file is corrupt; restore it, or replace the replicas that it describes")
 
+// sealLine ends a journal after a clean stop, so that corruption of the last change does not look like a torn write.
+var sealLine = encodeLine(recordSet{})
+
 // recordJournal stores small JSON records in one file. Concurrent changes share one write and one sync.
 //
 // Each line of the file is a CRC-32 (IEEE) in eight hexadecimal digits, followed by a JSON object that maps names to
@@ -36,6 +39,8 @@ var errCorruptJournal = errors.New("the file is corrupt; restore it, or replace 
 // next line is written. A crash can therefore tear only the last line.
 type recordJournal struct {
 	dir string
+	// syncData is syscall.Fdatasync, except in tests.
+	syncData func(fd int) error
 
 	mu sync.Mutex
 	// records has only durable changes.
@@ -63,7 +68,7 @@ type journalBatch struct {
 
 // readJournal changes no file. It includes the records with these suffixes that an earlier release has stored.
 func readJournal(dir string, suffixes ...string) (*recordJournal, error) {
-	j := &recordJournal{dir: dir, records: recordSet{}, writing: make(chan struct{}, 1)}
+	j := &recordJournal{dir: dir, syncData: syscall.Fdatasync, records: recordSet{}, writing: make(chan struct{}, 1)}
 
 	text, err := os.ReadFile(j.path())
 	if err == nil {
@@ -96,10 +101,14 @@ func (j *recordJournal) replay(text []byte) error {
 		var line []byte
 		line, text, _ = bytes.Cut(text, []byte("\n"))
 
-		if changes, isIntact := decodeLine(line); isIntact {
+		changes, isIntact := decodeLine(line)
+		switch {
+		case isIntact:
 			j.records.apply(changes)
-		} else if number == 1 || len(text) > 0 {
+		case number == 1 || len(text) > 0 || bytes.HasSuffix(line, bytes.TrimSpace(sealLine)):
 			return fmt.Errorf("%s, line %d: %w", j.path(), number, errCorruptJournal)
+		default:
+			logger.Warn("%s ends with %d invalid bytes, which count as an interrupted write", j.path(), len(line))
 		}
 	}
 	return nil
@@ -193,7 +202,19 @@ func (j *recordJournal) append(changes recordSet) error {
 	if _, err := j.file.Write(line); err != nil {
 		return err
 	}
-	return os.NewSyscallError("fdatasync", syscall.Fdatasync(int(j.file.Fd())))
+	if err := j.syncData(int(j.file.Fd())); err != nil {
+		// The line may stay in the cache without ever reaching the disk, and the next open would treat it as durable.
+		return errors.Join(os.NewSyscallError("fdatasync", err), j.dropLast(len(line)))
+	}
+	return nil
+}
+
+func (j *recordJournal) dropLast(size int) error {
+	info, err := j.file.Stat()
+	if err != nil {
+		return err
+	}
+	return j.file.Truncate(info.Size() - int64(size))
 }
 
 func (j *recordJournal) rewrite(changes recordSet) error {
@@ -234,8 +255,7 @@ func (j *recordJournal) seal() (err error) {
 	defer func() { <-j.writing }()
 
 	if j.file != nil {
-		// With this optional line, corruption of the last change does not look like a torn write.
-		_, err = j.file.Write(encodeLine(recordSet{}))
+		_, err = j.file.Write(sealLine)
 	}
 	j.closeFile()
 	j.isClosed = true

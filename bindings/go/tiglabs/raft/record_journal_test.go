@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -76,7 +77,7 @@ func TestCorruptionOfAClosedJournalLosesNoRecordSilently(t *testing.T) {
 	j.close()
 	text := c.textOf(j)
 
-	for i := range size - 1 {
+	for i := range size {
 		flipped := bytes.Clone(text)
 		flipped[i] ^= 1
 		c.must(os.WriteFile(j.path(), flipped, 0o600))
@@ -99,6 +100,18 @@ func TestJournalContinuesAfterAFailedWriteAndStaysSmall(t *testing.T) {
 
 	c.equal(len(c.textOf(j)) < 2*journalGrowthMin, true)
 	c.equal(c.openJournal(j.dir).ids(".x"), []uint64{1, 4})
+}
+
+func TestChangeWhoseSyncHasFailedIsNotReadFromTheCache(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	j := c.openJournal(t.TempDir())
+	c.must(errors.Join(j.set("1.x", 1), j.set("2.x", 2)))
+
+	j.syncData = func(int) error { return syscall.EIO }
+	c.fails(j.set("3.x", 3), "fdatasync")
+	j.close()
+
+	c.equal(c.openJournal(j.dir).ids(".x"), []uint64{1, 2})
 }
 
 func TestCorruptFileOfAnEarlierReleaseAffectsOnlyItsRecord(t *testing.T) {
