@@ -9,7 +9,6 @@ import (
 	"slices"
 
 	"raftyard"
-	"raftyard/tiglabs/raft/internal/handle"
 	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
@@ -47,7 +46,7 @@ func (o opening) isBlank() (bool, error) {
 		isReplayable = isReplayable || needsNoState && tail.last+1 >= first
 	}
 
-	isBlank := handle.IsCleared(o.handle) || !isReplayable || status.LastIndex == 0
+	isBlank := o.isCleared || !isReplayable || status.LastIndex == 0
 	return isBlank, errors.Join(statusErr, firstErr, tailErr)
 }
 
@@ -67,6 +66,22 @@ func (o opening) contactsOf(status raftyard.GroupStatus) []uint64 {
 	return append(o.survey.servers(), serversOf(status.Membership.Members)...)
 }
 
+// holdersOf returns the servers that must be empty before the log is deleted. The application's Peers may lack members
+// that were added later, so they replace the log's members only if the application has asked for an empty log.
+func (o opening) holdersOf(status raftyard.GroupStatus) []uint64 {
+	servers := o.nodes()
+	if o.isCleared {
+		return servers
+	}
+
+	for _, member := range membersOfServers(status.Membership.Members) {
+		if !isLeaving(member) && !o.peers.isAbandoned(member) && !slices.Contains(servers, member.Node) {
+			servers = append(servers, member.Node)
+		}
+	}
+	return servers
+}
+
 // settleBlank makes one attempt to reopen or delete the log. The replica stays blank if it returns a reason to wait.
 func (o opening) settleBlank() (exists bool, reason, err error) {
 	status, err := fetch(o.ctx, o.group.Group.Status)
@@ -80,7 +95,7 @@ func (o opening) settleBlank() (exists bool, reason, err error) {
 		return true, nil, err
 	}
 
-	switch fate, awaited := decideFate(own, o.nodes(), reports); fate {
+	switch fate, awaited := decideFate(own, o.holdersOf(status), reports); fate {
 	case fateStartEmpty:
 		return false, nil, o.startEmpty()
 	case fateWait:
@@ -114,7 +129,9 @@ func decideFate(own raftyard.Member, peers []uint64, reports map[uint64]raftRepo
 
 	awaited := slices.DeleteFunc(slices.Clone(peers), func(server uint64) bool {
 		peer := reports[server]
-		isEmpty := peer.IsBlank || peer.State == stateAbsent || peer.State == stateWaiting
+		// A server whose DataDir has failed does not know its replicas.
+		hasNoReplica := peer.State == stateAbsent && !peer.IsForgetful
+		isEmpty := peer.IsBlank || hasNoReplica || peer.State == stateWaiting
 		return server == own.Node || isEmpty
 	})
 

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"raftyard"
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage"
 )
@@ -83,6 +84,49 @@ func TestTruncatedMemoryStorageWaitsForThePeersThatHaveTheData(t *testing.T) {
 
 	restartInMemory(false, c.nodes[1:]...)
 	c.continuesWith("old", "new")
+}
+
+// restartWithOutdatedPeers returns a blank replica whose Peers lack the other member, which is down and has the data.
+func (c *cluster) restartWithOutdatedPeers() *testNode {
+	c.Helper()
+	n := c.nodes[0]
+	n.truncateTo(c.inMemory())
+	c.nodes[1].Stop()
+
+	c.peers = c.peers[:1]
+	restartInMemory(false, n)
+
+	// The second report follows the second survey.
+	c.until(func() bool { return n.IsLeader(testID) || len(n.journal.state().reports) >= 2 })
+	c.equal(n.IsLeader(testID), false)
+	return n
+}
+
+func TestTruncatedMemoryStorageWaitsForAMemberThatItsPeersLack(t *testing.T) {
+	c := newCluster(t, 2, 2, smallSegments)
+	c.restartWithOutdatedPeers()
+
+	restartInMemory(false, c.nodes[1])
+	c.continuesWith("old", "new")
+}
+
+func TestTruncatedMemoryStorageStopsWaitingForAMemberThatWasRemovedByForce(t *testing.T) {
+	c := newCluster(t, 2, 2, smallSegments)
+	n := c.restartWithOutdatedPeers()
+
+	n.RemoveRaftForce(testID, &proto.ConfChange{Type: proto.ConfRemoveNode, Peer: proto.Peer{ID: 2}})
+	c.submit("new")
+	n.awaits("new")
+}
+
+func TestBlankReplicaWaitsForAPeerThatMayHaveForgottenItsReplica(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	own := raftyard.Member{Node: 1, Replica: 1}
+
+	for state, want := range map[raftState]blankFate{stateAbsent: fateWait, stateWaiting: fateStartEmpty} {
+		fate, _ := decideFate(own, []uint64{1, 2}, map[uint64]raftReport{2: {State: state, IsForgetful: true}})
+		c.equal(fate, want)
+	}
 }
 
 func TestClearedMemoryStorageStartsEmptyOnlyIfNoPeerHasTheData(t *testing.T) {

@@ -75,6 +75,7 @@ func (l *lifecycle) open() (err error) {
 		return err
 	}
 
+	l.isCleared = handle.IsCleared(l.handle)
 	l.machine.replayEnd.Store(math.MaxUint64)
 	if l.exists, err = (opening{l.replica, l.slot}).open(); err != nil {
 		return err

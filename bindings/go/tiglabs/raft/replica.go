@@ -35,8 +35,10 @@ type replica struct {
 	// dir is the directory of a wal.Storage, or empty.
 	dir    string
 	handle *handle.Log
-	ctx    context.Context
-	cancel context.CancelCauseFunc
+	// isCleared is set if the application has cleared the MemoryStorage before CreateRaft.
+	isCleared bool
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
 	// isOpen is set once the library's group belongs to this replica, and not to its predecessor.
 	isOpen atomic.Bool
 

@@ -27,11 +27,11 @@ type Storage interface {
 // MemoryStorage is the storage of a raft that has no directory. Despite the name, the raft's log is durable, because a
 // replica that forgets its votes and entries can lose acknowledged commands.
 //
-// The raft starts empty if the state machines of all its Peers are empty, and all their logs were truncated or cleared.
+// The raft starts empty if the state machines of all members are empty, and all their logs were truncated or cleared.
 type MemoryStorage struct{ handle.Log }
 
 // ApplySnapshot clears the log if the index is 0 and CreateRaft has not been called yet. The replica still keeps its
-// log if a peer has the raft's data. Any other call returns an error.
+// log if one of its Peers has the raft's data. Any other call returns an error.
 func (s *MemoryStorage) ApplySnapshot(meta proto.SnapshotMeta) error {
 	if meta.Index > 0 {
 		return s.Log.ApplySnapshot(meta)
