@@ -78,10 +78,11 @@ func limitToDisk(options *pebble.Options, capacity uint64) {
 	sublevels := max(capacity/level0PerDisk/options.MemTableSize, sublevelsMin, uint64(options.L0CompactionThreshold))
 	options.L0StopWritesThreshold = min(options.L0StopWritesThreshold, int(sublevels))
 
+	// A table of deletions is small, but may span ten tables of the next level, which its compaction must rewrite.
 	levels := make([]pebble.LevelOptions, levelCount)
 	for number := range levels {
 		levels[number] = options.Level(number)
-		levels[number].TargetFileSize = min(levels[number].TargetFileSize, limit/2)
+		levels[number].TargetFileSize = min(levels[number].TargetFileSize, limit/tablesPerFlush)
 	}
 	options.Levels = levels
 }

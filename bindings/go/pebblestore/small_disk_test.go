@@ -36,8 +36,10 @@ func TestASmallDiskLimitsLevelZeroAndTheTables(t *testing.T) {
 	if size := options.MemTableSize * uint64(options.L0StopWritesThreshold); size > capacity/level0PerDisk {
 		t.Errorf("level 0 can have %d bytes", size)
 	}
-	if size := options.Level(levelCount - 1).TargetFileSize; size > capacity/memtablesPerDisk {
-		t.Errorf("a table can have %d bytes", size)
+
+	// Pebble expands a compaction to 25 tables.
+	if size := 25 * options.Level(levelCount-1).TargetFileSize; size > capacity/stepsPerDisk {
+		t.Errorf("a compaction can grow to %d bytes", size)
 	}
 }
 
