@@ -32,8 +32,8 @@ func openNode(config *Config, storage callee, open opener) (*Node, error) {
 	return node, nil
 }
 
-// CloseNow is like Close, but fails the requests in flight at once, and does not wait for a handover. Use it if the other
-// nodes may have stopped first.
+// CloseNow is like Close, but fails the requests in flight at once, and does not wait for a handover. Use it if the
+// other nodes may have stopped first.
 func (node *Node) CloseNow() error {
 	return node.close(func() C.raftyard_code { return C.raftyard_node_shutdown_now(node.handle) })
 }

@@ -131,7 +131,8 @@ impl Captures {
     }
 
     /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope, and must have marked
-    /// its transaction as bulk work. An error of the store is kept for the reader, because it need not stop the replica.
+    /// its transaction as bulk work. An error of the store is kept for the reader, because it need not stop the
+    /// replica.
     pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, range: &KeyRange, content: Content) {
         let Some(range) = range.intersection(&record.descriptor.range) else { return };
         let view = local.catch_panic(|local| match content {

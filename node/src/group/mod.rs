@@ -278,8 +278,8 @@ impl GroupHandle {
         self.send(request)
     }
 
-    /// Waits until this node has applied the entry at `index`, and returns only that entry. The call needs no leader, so
-    /// it can wait for a [replay](crate::settings::NodeOptions::replay_on_open).
+    /// Waits until this node has applied the entry at `index`, and returns only that entry. The call needs no leader,
+    /// so it can wait for a [replay](crate::settings::NodeOptions::replay_on_open).
     ///
     /// The call fails if the replica stops. [`EntriesError::Compacted`](crate::errors::EntriesError::Compacted) means
     /// that the entry has been applied, but is no longer in the log.

@@ -567,10 +567,11 @@ impl Node {
         self.stop_cores().wait()
     }
 
-    /// Shuts the node down like [`shutdown`](Node::shutdown), but fails the requests in flight at once, and does not wait
-    /// for a handover. Use this if the other nodes may have stopped first.
+    /// Shuts the node down like [`shutdown`](Node::shutdown), but fails the requests in flight at once, and does not
+    /// wait for a handover. Use this if the other nodes may have stopped first.
     ///
-    /// A proposal that fails with `Unknown` may still be applied. The node still closes its log and its engines cleanly.
+    /// A proposal that fails with `Unknown` may still be applied. The node still closes its log and its engines
+    /// cleanly.
     ///
     /// # Errors
     /// Returns the errors of [`shutdown`](Node::shutdown).

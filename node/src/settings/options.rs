@@ -104,7 +104,8 @@ pub struct NodeOptions {
     /// raised to that size. `None` means the size of other Rust threads, which is normally 2 MiB. Default: None.
     pub apply_stack_bytes: Option<usize>,
     /// Whether an opening replica applies the entries that it knew to be committed, without waiting for a leader. The replay
-    /// is complete when the status's `commit_index` from after the open [has been applied](crate::GroupHandle::when_applied).
+    /// is complete when the status's `commit_index` from after the open
+    /// [has been applied](crate::GroupHandle::when_applied).
     ///
     /// After a shutdown or [`close_group`](crate::Node::close_group), the replay includes everything that had been applied. After
     /// a crash, it includes every applied membership change, but may lack the commands of the last heartbeat interval. Nothing

@@ -14,9 +14,9 @@ import (
 )
 
 // A replica with a MemoryStorage is blank if its state machine is empty, and its log cannot or must not fill that state
-// machine. In tiglabs/raft, it would have an empty log. Here it keeps its log and its votes as long as its raft may have
-// survived on a peer, and stays closed until it knows. Deleting a log is always safe for Raft, because the admission
-// treats the next replica like one that has lost its disk.
+// machine. In tiglabs/raft, it would have an empty log. Here it keeps its log and its votes as long as its raft may
+// have survived on a peer, and stays closed until it knows. Deleting a log is always safe for Raft, because the
+// admission treats the next replica like one that has lost its disk.
 
 // blankFate is what a blank replica does next.
 type blankFate int

@@ -11,8 +11,8 @@ import (
 
 // This file converts the records of releases up to 0.1.5, which have stored each record in a file with its name.
 
-// oldInstallationName is replaced by installationName, so that those releases never mistake a ledger whose records are in
-// a journal for a complete ledger without records.
+// oldInstallationName is replaced by installationName, so that those releases never mistake a ledger whose records are
+// in a journal for a complete ledger without records.
 const oldInstallationName = "installation.json"
 
 // importRecordFiles adds the files whose name is a number and one of the suffixes to records, and returns their names.

@@ -79,8 +79,8 @@ impl Core {
     /// Completes a shutdown once every caller has a response, that is, once the proposals in flight are applied or have expired.
     /// Appends from other leaders may still be in flight. They were not acknowledged, so those leaders send them again.
     ///
-    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash. A hurried
-    /// shutdown does not wait for other nodes.
+    /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash. A
+    /// hurried shutdown does not wait for other nodes.
     pub(super) fn end_shutdown(&mut self) {
         let cramped = self.host.log.wal.is_confined();
         let is_hurried = self.is_hurried;
