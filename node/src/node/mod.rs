@@ -584,7 +584,10 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn shutdown_now(mut self) -> Result<(), CoreLost> {
-        self.notify_cores(|| Request::HurryShutdown);
+        // A detached handle stops nothing.
+        if !self.cores.is_empty() {
+            self.notify_cores(|| Request::HurryShutdown);
+        }
         self.stop_after(None).wait()
     }
 
