@@ -22,6 +22,8 @@ const (
 	dropTablesPause = 100 * time.Millisecond
 	// One step of a compaction reads about one part in this many of the disk.
 	stepsPerDisk = 32
+	// Space is short if fewer than this many steps fit.
+	sparedSteps = 8
 	// Clears and snapshots do not name their partition.
 	unknownPartition = 0
 )
@@ -201,7 +203,7 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 	}
 
 	for _, step := range divide(keys, slices.Concat(levels...), r.db.capacity/stepsPerDisk) {
-		if err := ctx.Err(); err != nil {
+		if err := r.waitForSpace(ctx); err != nil {
 			return err
 		}
 		if err := r.db.Compact(step.start, step.end, true); err != nil {
@@ -209,6 +211,20 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 		}
 	}
 	return nil
+}
+
+// waitForSpace delays a step while space is short and the earlier steps have not freed their input. An outgoing
+// snapshot keeps all tables that existed at its start, so the outputs of the steps would add up.
+func (r *reclaimer) waitForSpace(ctx context.Context) error {
+	for ctx.Err() == nil {
+		capacity, available, err := diskSpace(r.db.disk, r.db.dir)
+		tables := r.db.Metrics().Table
+		if err != nil || available >= capacity/stepsPerDisk*sparedSteps || tables.ZombieCount+tables.ObsoleteCount == 0 {
+			return nil
+		}
+		time.Sleep(retryPause)
+	}
+	return ctx.Err()
 }
 
 // divide ends a step wherever the tables that end in it have stepBytes.

@@ -2,6 +2,7 @@ package pebblestore
 
 import (
 	"reflect"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble"
@@ -77,4 +78,42 @@ func TestTheSpaceForPendingFlushesAndCompactionsIsNotFree(t *testing.T) {
 	if size := withheld(); size > written/10 {
 		t.Errorf("%d bytes are kept after the compaction", size)
 	}
+}
+
+// A nearlyFullDisk has the capacity for four times the test's data, and counts how often its usage is read.
+type nearlyFullDisk struct {
+	vfs.FS
+	reads *atomic.Int64
+}
+
+func (d nearlyFullDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	const capacity = 4 * spacePairs * valueBytes
+
+	d.reads.Add(1)
+	return vfs.DiskUsage{TotalBytes: capacity, UsedBytes: capacity - capacity/10, AvailBytes: capacity / 10}, nil
+}
+
+func TestACompactionWaitsWhileAReaderKeepsItsInputOnAFullDisk(t *testing.T) {
+	disk := nearlyFullDisk{vfs.NewMem(), new(atomic.Int64)}
+	s := newStore(t, disk, withoutCompactions)
+	s.maintainer.stop()
+	for range 2 {
+		fill(s, 0, spacePairs, noise)
+		check(s.db.Flush())
+	}
+
+	before := usedBytes(disk)
+	reader := must(s.db.NewIter(nil))
+	done := make(chan error, 1)
+	go func() { done <- s.reclaimer.compact(t.Context(), dataSpan(everything)) }()
+
+	// This exceeds the number of steps.
+	eventually(t, "the compaction waits or ends", func() bool { return disk.reads.Load() > 20 || len(done) > 0 })
+	if growth := usedBytes(disk) - before; growth > spacePairs*valueBytes/2 {
+		t.Errorf("the store has grown by %d bytes", growth)
+	}
+
+	check(reader.Close())
+	check(<-done)
+	eventually(t, "the space is free", func() bool { return usedBytes(disk) < before*3/4 })
 }
