@@ -22,6 +22,7 @@ pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials, PLAC
 pub use raftyard_runtime::cause::{io_cause, io_error};
 pub use raftyard_runtime::deadline::Deadline;
 pub use raftyard_runtime::driver::{address_of_core, clock};
+pub use raftyard_runtime::engine::Withdrawn;
 pub use raftyard_runtime::founding::Presence;
 pub use raftyard_runtime::store::{ConcurrentReads, Gauge, Isolation, direct};
 pub use raftyard_runtime::sync;

@@ -31,6 +31,12 @@ const READERS_PER_THREAD: usize = 4;
 #[error("{0}")]
 pub struct Closing(pub String);
 
+/// The payload of the [`io::Error`] with which a source ends its transfer to a peer. It holds the error's text. The
+/// replica keeps running, and sends a new snapshot after a pause.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Withdrawn(pub String);
+
 /// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
 /// storage engine.
 ///

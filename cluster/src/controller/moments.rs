@@ -20,7 +20,7 @@ pub(super) async fn serve(groups: &GroupClient, storage: &Storage, request: Mome
         MomentCall::Keep(captures) => {
             captures.into_iter().for_each(|capture| storage.captures().renew(capture));
 
-            let space = storage.unblock(|store| store.store().space()).await.ok().flatten();
+            let space = storage.unblock(|store| store.space()).await.ok().flatten();
             let has_cheap_snapshots = storage.store().has_cheap_snapshots();
             call.reply(encode(&Tagged(StoreReport { has_cheap_snapshots, space })));
         }

@@ -15,6 +15,7 @@ use crate::range::{Descriptor, KeyRange};
 use crate::router::{GroupClient, NodeViews};
 use crate::settings::SharedSettings;
 use crate::store::units::SplitKeys;
+use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
@@ -30,8 +31,8 @@ const BISECTIONS_MAX: usize = 24;
 const IDS_PER_ALLOCATION: u32 = 64;
 /// A sweep over the sizes of all partitions takes at least this many policy intervals.
 const SWEEP_WINDOWS_MIN: u32 = 16;
-/// A full partition is split until this many of its parts fit on its leader's disk, so that new nodes can share them.
-const FULL_PARTS_PER_DISK: u64 = 8;
+/// A lack of space splits a partition only until this many of its parts fit on its leader's disk.
+const PARTS_PER_DISK: u64 = 8;
 
 pub(crate) struct Splitter {
     context: NodeContext,
@@ -130,6 +131,10 @@ impl Splitter {
             return Work::Done;
         }
 
+        if let Some(usage) = usage {
+            local.activities().note_size(group, usage.bytes);
+        }
+
         let is_full = record.is_full;
         let is_oversized = is_full || usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
@@ -147,10 +152,10 @@ impl Splitter {
 
         let epoch = self.integrity.epoch();
         let measure = move |store: &BlockingStore| {
-            let space = if is_full { store.store().space()? } else { None };
-            let share = space.map_or(u64::MAX, |space| space.capacity / FULL_PARTS_PER_DISK);
+            let space = store.space().ok().flatten();
+            let bytes_max = space.map_or(u64::MAX, |space| bytes_max_for(space, is_full));
 
-            measure(store, group, &range, settings.split_bytes.min(share), samples, key_bytes_max)
+            measure(store, group, &range, settings.split_bytes.min(bytes_max), samples, key_bytes_max)
         };
         let (bytes, key) = match self.storage.unblock(measure).await {
             Ok(measured) => measured,
@@ -164,6 +169,7 @@ impl Splitter {
 
         let is_unsplittable = bytes > settings.split_bytes && key.is_none();
         local.activities().note_unsplittable(group, is_unsplittable);
+        local.activities().note_size(group, bytes);
 
         let measured = Usage { bytes, load: activity.load };
         if usage.is_none_or(|usage| is_worth_reporting(&self.catalog.settings(), usage, measured)) {
@@ -181,6 +187,13 @@ impl Splitter {
         local.activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
+}
+
+/// Returns the size up to which a similar disk has space for a copy of a partition. A lagging voter needs that space
+/// beside its old data, and added nodes can share only the parts of a full partition.
+fn bytes_max_for(space: Space, is_full: bool) -> u64 {
+    let usable = if is_full { 0 } else { space.usable() };
+    usable.max(space.capacity / PARTS_PER_DISK)
 }
 
 /// Returns the size of a range, and the key at which it should be split.

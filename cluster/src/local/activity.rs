@@ -28,6 +28,8 @@ pub(crate) struct Activity {
     pub(super) snapshots_from: Duration,
     /// The requests per second in the last window. It is rounded up or down, so that the sum over many groups is right.
     pub(crate) load: u64,
+    /// The partition's size when this replica last led it, or zero. Its snapshots announce this size.
+    pub(super) bytes: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
     /// Whether the last measurement has exceeded `split_bytes`, and has found no key at which to split.
@@ -190,6 +192,10 @@ impl Activities {
     pub(crate) fn note_measured(&mut self, group: GroupId) {
         self.catch_up();
         self.groups.entry(group).and_modify(|activity| (activity.needs_measuring, activity.written) = (false, 0));
+    }
+
+    pub(crate) fn note_size(&mut self, group: GroupId, bytes: u64) {
+        self.groups.entry(group).and_modify(|activity| activity.bytes = bytes);
     }
 
     pub(crate) fn note_unsplittable(&mut self, group: GroupId, is_unsplittable: bool) {

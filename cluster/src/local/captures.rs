@@ -1,6 +1,6 @@
 //! The views of partitions that backups and comparisons are reading from this node.
 
-use super::{DataEpoch, Local, Symptom};
+use super::{DataEpoch, Local, Symptom, Transaction};
 use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Content, Phase, Record, Reply, capture_id};
@@ -67,6 +67,8 @@ struct State {
     /// How often a view was opened or read.
     uses: u64,
     last_id: u64,
+    /// The value of `uses` when all views were last closed. A view that was in use at that time is not kept.
+    all_closed_at: u64,
     /// The replies to the latest requests that have taken a view, with the nonces of those requests.
     replies: VecDeque<(u64, Reply)>,
     /// A view may be in use when it is closed, or a lagging replica may not have opened it yet.
@@ -130,10 +132,19 @@ impl Captures {
         remember(&mut lock(&self.0).replies, (nonce, reply.clone()));
     }
 
-    /// Takes a view of a partition's keys in `range`. The caller must hold the partition's scope, and must have marked
-    /// its transaction as bulk work. An error of the store is kept for the reader, because it need not stop the
-    /// replica.
-    pub(super) fn open(&self, local: &Local, id: u64, record: &Arc<Record>, range: &KeyRange, content: Content) {
+    /// Takes a view of a partition's keys in `range`. The transaction must have the partition's scope. An error of the
+    /// store is kept for the reader, because it need not stop the replica.
+    pub(super) fn open(
+        &self,
+        transaction: &Transaction<'_>,
+        id: u64,
+        record: &Arc<Record>,
+        range: &KeyRange,
+        content: Content,
+    ) {
+        let local = transaction.local;
+        transaction.timer.set_bulk();
+
         let Some(range) = range.intersection(&record.descriptor.range) else { return };
         let view = local.catch_panic(|local| match content {
             Content::Checksum if matches!(record.phase, Phase::Importing(_)) => Ok(View::Checksum(None)),
@@ -149,7 +160,8 @@ impl Captures {
         let epoch = local.integrity.epoch();
         let mark = local.mark_of(record);
         let record = Arc::clone(record);
-        self.keep(local, Capture { id, record, content, view, epoch, mark, last_use: 0, is_recently_used: true });
+        let last_use = u64::MAX;
+        self.keep(local, Capture { id, record, content, view, epoch, mark, last_use, is_recently_used: true });
     }
 
     /// Returns the next chunk of a snapshot, or `None` after the last chunk. This blocks.
@@ -232,6 +244,16 @@ impl Captures {
         drop(self.take(id));
     }
 
+    /// Returns the number of the views that were not in use. This may block.
+    pub(super) fn close_all(&self) -> usize {
+        let mut state = lock(&self.0);
+        state.all_closed_at = state.uses;
+        let closed = state.tables().map(std::mem::take);
+
+        drop(state);
+        closed.iter().map(OrderedMap::len).sum()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         lock(&self.0).tables().iter().all(|open| open.is_empty())
     }
@@ -260,7 +282,7 @@ impl Captures {
         let snapshots_max = if local.store.has_cheap_snapshots() { CHEAP_SNAPSHOTS_MAX } else { SNAPSHOTS_MAX };
 
         let mut state = lock(&self.0);
-        if state.closed.contains(&capture.id) {
+        if state.closed.contains(&capture.id) || capture.last_use <= state.all_closed_at {
             return;
         }
 

@@ -4,6 +4,7 @@ use crate::range::KeyRange;
 use crate::store::events::PartitionEvent;
 use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use crate::testing::MemoryStore;
+use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
@@ -18,6 +19,7 @@ pub(super) struct Concurrent {
     pub(super) on_event: Option<fn()>,
     pub(super) on_sync: Option<Box<dyn Fn() -> io::Result<()> + Send + Sync>>,
     pub(super) commits_separately: bool,
+    pub(super) space: Option<Space>,
     pub(super) known_damage: Option<fn(&KeyRange) -> bool>,
     /// If this is set, the store takes views, and fails only to read them. Its queries fail too.
     pub(super) failure: Option<Failure>,
@@ -86,6 +88,10 @@ impl PartitionStore for Concurrent {
 
     fn measure(&self, _: &KeyRange) -> io::Result<Size> {
         unreachable!()
+    }
+
+    fn space(&self) -> io::Result<Option<Space>> {
+        Ok(self.space)
     }
 }
 

@@ -25,11 +25,13 @@ mod metadata;
 mod metered_sink;
 mod monitor;
 mod node_store;
+mod outgoing;
 mod owners;
 pub(crate) mod pacing;
 mod positions;
 mod reads;
 mod records;
+mod reservations;
 mod samples;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
@@ -67,6 +69,7 @@ use crate::lock::{Published, Snapshot, lock};
 use crate::partition::{Members, PAGE_BYTES_MAX, Reply};
 use crate::routes::{LockedRoutes, Route, Routes, SharedRoutes};
 use crate::store::PartitionStore;
+use crate::vitals::Space;
 use aux_state::AuxStates;
 use captures::Captures;
 use catalog_replica::CatalogReplica;
@@ -75,11 +78,12 @@ use gate::Gate;
 use integrity::Integrity;
 use loads::Loads;
 use monitor::Monitor;
+use outgoing::OutgoingSnapshots;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::service::Affiliation;
 use raftyard_node::{GroupId, NodeId};
+use reservations::Reservations;
 use samples::Sampler;
-use snapshots::Reservations;
 use std::io;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -107,6 +111,7 @@ pub(crate) struct Local {
     /// The credentials for the handshakes. Only a `Cluster` has them.
     affiliation: OnceLock<Arc<Affiliation>>,
     captures: Captures,
+    outgoing: OutgoingSnapshots,
     integrity: Integrity,
     trails: Trails,
     /// A copy from the manifest. Every request checks this.
@@ -208,6 +213,7 @@ impl Local {
             manifest: Published::new(loaded.metadata.manifest.clone()),
             affiliation: OnceLock::new(),
             captures: Captures::default(),
+            outgoing: OutgoingSnapshots::default(),
             integrity: Integrity::new(loaded.marks),
             trails: Trails::default(),
             is_established: loaded.metadata.manifest.as_deref().is_some_and(Manifest::is_established).into(),
@@ -263,6 +269,11 @@ impl Local {
 
     pub(crate) const fn has_catalog(&self) -> bool {
         self.has_catalog
+    }
+
+    /// A capacity of zero counts as unknown.
+    fn space(&self) -> io::Result<Option<Space>> {
+        Ok(self.store.space()?.filter(|space| space.capacity > 0))
     }
 
     pub(crate) const fn captures(&self) -> &Captures {

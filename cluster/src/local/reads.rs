@@ -146,8 +146,7 @@ fn export(local: &Local, record: &Arc<Record>, wanted: &KeyRange) -> io::Result<
 
     local.view_group(record.group(), |transaction| {
         let export = local.captures.next_id();
-        transaction.timer.set_bulk();
-        local.captures.open(local, export, record, &range, Content::Snapshot);
+        local.captures.open(transaction, export, record, &range, Content::Snapshot);
         Ok(Reply::Export { node: local.own, export, range })
     })
 }

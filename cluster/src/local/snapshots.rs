@@ -3,14 +3,16 @@
 //! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded auxiliary
 //! state and that state, and continues with the application's snapshot. The catalog has an empty header, and its whole
 //! state takes the place of the auxiliary state.
-//! A partition's header is extended by the bytes per second that clients write to the sender, and then by `true` if
-//! the partition is full.
+//! A partition's header is extended by the bytes per second that clients write to the sender, by whether the
+//! partition is full, and by its approximate size, which is zero if the sender does not know it.
 
 use super::gate::Scope;
 use super::metered_sink::MeteredSink;
+use super::outgoing::OutgoingId;
+use super::reservations::{ReservationId, check_space_to_continue, check_space_to_start};
 use super::{DataEpoch, Hosted, Local, LocalGroups, Symptom, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
-use crate::codec::{corrupt, decode_extended, encode_extended, take_extension};
+use crate::codec::{corrupt, decode_extended, encode, encode_extended, take_extension};
 use crate::erased::OrderedMap;
 use crate::lock::lock;
 use crate::partition::{Phase, Record};
@@ -21,6 +23,7 @@ use crate::store::events::PartitionEvent;
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::machine::{Base, SnapshotSource};
+use raftyard_node::service::Withdrawn;
 use raftyard_node::store::{Offer, Snapshot, StoreSink};
 use std::io;
 use std::sync::Arc;
@@ -28,26 +31,18 @@ use std::sync::Arc;
 /// Precedes the header of a partition whose commands are checked although it has no catalog. Release 0.1.5 rejects such
 /// a snapshot, and so never receives the entries that follow it.
 const CHECKED_PREFIX: &[u8] = &[2];
-
-/// The ranges of the snapshots that are being received. A group may have two while an aborted transfer is being dropped.
-#[derive(Debug, Default)]
-pub(super) struct Reservations {
-    ranges: OrderedMap<u64, (GroupId, KeyRange)>,
-    /// The bytes that have arrived for each reservation.
-    received: OrderedMap<u64, u64>,
-    next: u64,
-}
+/// The receiver checks its free space each time that this much of a snapshot has arrived.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
 
 impl LocalGroups {
     /// Whether a snapshot of the partition may still be installed.
     pub(crate) fn is_receiving(&self, group: GroupId) -> bool {
-        lock(&self.local.reservations).ranges.values().any(|(receiver, _)| *receiver == group)
+        lock(&self.local.reservations).has_group(group)
     }
 
     /// Returns the bytes that have arrived of each snapshot that is being received.
     pub(crate) fn received_bytes(&self) -> OrderedMap<GroupId, u64> {
-        let Reservations { ranges, received, .. } = &*lock(&self.local.reservations);
-        received.iter().filter_map(|(number, bytes)| Some((ranges.get(number)?.0, *bytes))).collect()
+        lock(&self.local.reservations).received_bytes()
     }
 }
 
@@ -77,17 +72,25 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
 fn header_of(local: &Local, record: &Record) -> Bytes {
     let prefix = if local.command_rules.checks_any_of(&record.descriptor.range) { CHECKED_PREFIX } else { &[] };
     let write_rate = local.pacer().write_rate();
+    let bytes = local.activities().get(record.group()).bytes;
 
-    [prefix, &encode_extended(&(record, write_rate), record.is_full.then_some(true))].concat().into()
+    [prefix, &encode(&(record, write_rate, record.is_full, bytes))].concat().into()
 }
 
-/// Returns the record and the write rate of a header without its prefix.
-fn decode_header(header: &[u8]) -> io::Result<(Record, Option<u64>)> {
-    let (record, mut rest) = crate::codec::take(header)?;
-    let write_rate = take_extension(&mut rest)?;
-    let is_full = take_extension(&mut rest)?.unwrap_or(false);
+struct Header {
+    record: Record,
+    write_rate: u64,
+    bytes: u64,
+}
 
-    Ok((Record { is_full, ..record }, write_rate))
+/// Decodes a header without its prefix.
+fn decode_header(header: &[u8]) -> io::Result<Header> {
+    let (record, mut rest) = crate::codec::take(header)?;
+    let write_rate = take_extension(&mut rest)?.unwrap_or(0);
+    let is_full = take_extension(&mut rest)?.unwrap_or(false);
+    let bytes = take_extension(&mut rest)?.unwrap_or(0);
+
+    Ok(Header { record: Record { is_full, ..record }, write_rate, bytes })
 }
 
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -100,7 +103,7 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
         return Ok(Offer::Accept(Box::new(sink)));
     }
     let decoded = decode_header(checked_header.unwrap_or(header)).ok();
-    let Some((record, write_rate)) = decoded.filter(|(record, _)| record.group() == group) else {
+    let Some(Header { record, write_rate, bytes }) = decoded.filter(|header| header.record.group() == group) else {
         return Ok(Offer::Reject);
     };
 
@@ -110,26 +113,34 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
         return Ok(Offer::Later);
     }
 
+    // A store that cannot report its space receives snapshots until it fails.
+    let space = local.space().ok().flatten();
+
     // The lock comes first, because an installation moves its range from the reservations to the table.
     let mut reservations = lock(&local.reservations);
     if !can_install(local, &record) || !may_drop_keys_after(local, &record) {
         return Ok(Offer::Later);
     }
-    if reservations.ranges.values().any(|(other, reserved)| *other != group && reserved.overlaps(range)) {
+    if reservations.overlaps_other_groups(group, range) {
         return Ok(Offer::Later);
     }
-    let is_receiving = reservations.ranges.values().any(|(other, _)| *other != group);
+    let is_receiving = reservations.has_other_groups(group);
     if !local.pacer().accepts_snapshot(local.monitor.now(), is_receiving) {
         return Ok(Offer::Later);
     }
 
-    let number = reservations.next;
-    reservations.next += 1;
-    reservations.ranges.insert(number, (group, range.clone()));
+    if let Some(space) = space {
+        if is_receiving && !reservations.leaves_space_for(group, bytes, space) {
+            return Ok(Offer::Later);
+        }
+        local.monitor.watch_snapshot(check_space_to_start(bytes, space))?;
+    }
+
+    sink.reservation = Some(reservations.add(group, range.clone(), bytes));
     drop(reservations);
-    sink.reservation = Some(number);
+
     let data = local.monitor.watch_snapshot(local.monitor.time_bulk(|| local.store.restore(range)))?;
-    let data = MeteredSink::new(local, group, data, write_rate.unwrap_or_default());
+    let data = MeteredSink::new(local, group, data, write_rate);
     sink.partition = Some((record, Box::new(data)));
     Ok(Offer::Accept(Box::new(sink)))
 }
@@ -203,7 +214,7 @@ struct Guarded {
     local: Arc<Local>,
     record: Arc<Record>,
     epoch: DataEpoch,
-    data: Box<dyn SnapshotSource + Send>,
+    id: OutgoingId,
 }
 
 impl Guarded {
@@ -212,7 +223,8 @@ impl Guarded {
         let data = local.store.snapshot(&record.descriptor.range).inspect_err(note)?;
 
         let epoch = local.integrity.epoch();
-        Ok(Guarded { local: local.this.upgrade().expect("the caller holds a reference"), record, epoch, data })
+        let id = local.outgoing.add(data);
+        Ok(Guarded { local: local.this.upgrade().expect("the caller holds a reference"), record, epoch, id })
     }
 }
 
@@ -221,8 +233,11 @@ impl SnapshotSource for Guarded {
         let note = |error: &_| {
             self.local.note_view_error(self.epoch, &self.record.descriptor, error, Some(Symptom::Snapshot));
         };
-        let (chunk, time) = self.local.monitor.measure_chunk(|| self.data.next(bytes_max));
-        let chunk = chunk.inspect_err(note)?;
+        let withdrawn = || io::Error::other(Withdrawn("the node has closed the snapshot to free space".to_owned()));
+
+        let read = || self.local.outgoing.with(self.id, |data| data.next(bytes_max));
+        let (chunk, time) = self.local.monitor.measure_chunk(read);
+        let chunk = chunk.ok_or_else(withdrawn)?.inspect_err(note)?;
         self.local.pacer().note_chunk(chunk.as_ref().map_or(0, Bytes::len), time, 0);
 
         if self.local.is_quarantined(&self.record) {
@@ -232,14 +247,13 @@ impl SnapshotSource for Guarded {
     }
 
     fn on_accepted(&mut self, reply: &[u8]) {
-        self.local.monitor.time_bulk(|| self.data.on_accepted(reply));
+        self.local.monitor.time_bulk(|| self.local.outgoing.with(self.id, |data| data.on_accepted(reply)));
     }
 }
 
 impl Drop for Guarded {
     fn drop(&mut self) {
-        let data = std::mem::replace(&mut self.data, Box::new(Source { prefix: None, data: None }));
-        self.local.monitor.time_bulk(|| drop(data));
+        self.local.monitor.time_bulk(|| self.local.outgoing.close(self.id));
     }
 }
 
@@ -248,7 +262,7 @@ struct Sink {
     prefix: Vec<u8>,
     /// `None` for the catalog.
     partition: Option<(Record, Box<dyn PartitionSink>)>,
-    reservation: Option<u64>,
+    reservation: Option<ReservationId>,
     /// Whether the header has the [`CHECKED_PREFIX`].
     is_checked: bool,
 }
@@ -258,6 +272,16 @@ impl Sink {
     fn missing(&self) -> u64 {
         let length = self.prefix.first_chunk().map_or(0, |length| u64::from_le_bytes(*length));
         length.saturating_add(8) - self.prefix.len() as u64
+    }
+
+    /// Counts a chunk, and fails if the store has no space for it.
+    fn admit(&self, bytes: u64) -> io::Result<()> {
+        let Some(id) = self.reservation else { return Ok(()) };
+        let received = lock(&self.local.reservations).note_chunk(id, bytes);
+
+        let is_check_due = received / SPACE_CHECK_BYTES != (received - bytes) / SPACE_CHECK_BYTES;
+        let space = if is_check_due { self.local.space().ok().flatten() } else { None };
+        space.map_or(Ok(()), |space| check_space_to_continue(received, space))
     }
 }
 
@@ -272,9 +296,7 @@ impl StoreSink for Sink {
             (taken, chunk) = chunk.split_at(self.missing().min(chunk.len() as u64) as usize);
             self.prefix.extend_from_slice(taken);
         }
-        if let Some(number) = self.reservation {
-            *lock(&self.local.reservations).received.entry(number).or_default() += chunk.len() as u64;
-        }
+        self.local.monitor.watch_snapshot(self.admit(chunk.len() as u64))?;
 
         match &mut self.partition {
             Some((_, data)) if !chunk.is_empty() => self.local.monitor.watch_snapshot(data.write(chunk)),
@@ -306,10 +328,8 @@ impl StoreSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        if let Some(number) = self.reservation {
-            let mut reservations = lock(&self.local.reservations);
-            reservations.ranges.remove(&number);
-            reservations.received.remove(&number);
+        if let Some(id) = self.reservation {
+            lock(&self.local.reservations).remove(id);
         }
     }
 }

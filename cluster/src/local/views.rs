@@ -16,6 +16,7 @@ use crate::quarantine::{Mark, QuarantineReason, QuarantinedReplica};
 use crate::range::{Descriptor, KeyRange};
 use crate::routes::LockedRoutes;
 use crate::store::PartitionStore;
+use crate::vitals::Space;
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::store::Store;
@@ -327,6 +328,15 @@ impl BlockingStore {
         let is_pinned =
             local.write_group(attempt.source, |_| Ok(is_frozen() && local.table().is_pinned(attempt.source)))?;
         if is_pinned { local.sync().map(|()| true) } else { Ok(false) }
+    }
+
+    pub(crate) fn space(&self) -> io::Result<Option<Space>> {
+        self.local.space()
+    }
+
+    /// Closes all snapshots and checksums of the store, and returns their number. Their readers start again.
+    pub(crate) fn close_views(&self) -> usize {
+        self.local.monitor.time_bulk(|| self.local.outgoing.close_all() + self.local.captures.close_all())
     }
 
     /// See [`Captures::read`].

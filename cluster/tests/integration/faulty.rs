@@ -9,7 +9,7 @@ use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Bytes, GroupId, NodeId};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 #[derive(Clone, Default)]
@@ -24,6 +24,8 @@ pub(crate) struct Faults {
     pub(crate) is_unreadable: bool,
     pub(crate) hangs: bool,
     pub(crate) rejects_snapshots: bool,
+    /// Each snapshot adds an element, which can be upgraded while that snapshot is open.
+    pub(crate) snapshots: Vec<Weak<()>>,
     /// An fsync fails as soon as the store has a [successor](FaultyStore::successor).
     pub(crate) cannot_sync_successor: bool,
     pub(crate) write_time: Duration,
@@ -94,7 +96,9 @@ impl PartitionStore for FaultyStore {
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
-        self.inner.snapshot(range)
+        let token = Arc::new(());
+        self.faults().snapshots.push(Arc::downgrade(&token));
+        Ok(Box::new(WatchedSource { inner: self.inner.snapshot(range)?, _token: token }))
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
@@ -113,5 +117,16 @@ impl PartitionStore for FaultyStore {
     fn space(&self) -> io::Result<Option<Space>> {
         let faults = self.faults();
         if faults.hides_space { Err(io::Error::other("the space is unknown")) } else { Ok(faults.space) }
+    }
+}
+
+struct WatchedSource {
+    inner: Box<dyn SnapshotSource + Send>,
+    _token: Arc<()>,
+}
+
+impl SnapshotSource for WatchedSource {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        self.inner.next(bytes_max)
     }
 }

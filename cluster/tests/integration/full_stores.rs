@@ -5,8 +5,8 @@ use crate::simulated::{Driver, Simulation, WaitOn};
 use crate::{config, join_config, spec};
 use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::{
-    Cluster, ClusterConfig, KeyRange, PartitionConfig, PartitionStore, PartitionedNode, ProblemKind, RequestError,
-    Space,
+    Cluster, ClusterConfig, KeyRange, NodeCondition, PartitionConfig, PartitionStore, PartitionedNode, ProblemKind,
+    RequestError, Space,
 };
 use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
@@ -26,7 +26,10 @@ struct Fixture {
 
 impl Fixture {
     fn new(splits: &str) -> Fixture {
-        let simulation = Simulation::default();
+        Fixture::on(Simulation::default(), splits)
+    }
+
+    fn on(simulation: Simulation, splits: &str) -> Fixture {
         let config = config(3, splits);
         let stores: [FaultyStore; 3] = Default::default();
 
@@ -178,6 +181,75 @@ fn added_nodes_take_over_a_full_partition_that_is_too_large_for_one_of_them() {
         fixture.stores.iter().chain(&stores).all(|store| !flags(store).contains(&true))
     });
     assert_eq!(fixture.put("z"), Ok(()));
+}
+
+#[test]
+fn a_partition_is_split_when_its_volume_has_no_space_for_another_copy() {
+    for (free, count) in [(45_000, 1), (35_000, 2)] {
+        let fixture = Fixture::new("");
+        let Fixture { simulation, nodes, config, stores } = &fixture;
+        stores.iter().for_each(|store| store.faults().space = Some(Space::new(100_000, free)));
+
+        for key in 0..16 {
+            nodes[0].propose(vec![key], vec![0; 1000]).wait_on(simulation).unwrap();
+        }
+        simulation.run_for(config.policy_interval * 10);
+        assert_eq!(flags(&stores[0]), vec![false; count]);
+    }
+}
+
+#[test]
+fn a_lagging_voter_rejects_a_snapshot_that_does_not_fit_and_catches_up_when_it_has_space() {
+    let mut simulation = Simulation::default();
+    simulation.retain_bytes_per_core = Some(1 << 16);
+    let mut fixture = Fixture::on(simulation, "");
+    let Fixture { simulation, nodes, config, stores } = &mut fixture;
+
+    simulation.kill(3);
+    for key in 0..100 {
+        nodes[0].propose(vec![key], vec![0; 10_000]).wait_on(simulation).unwrap();
+    }
+    simulation.run_for(config.policy_interval * 3);
+
+    stores[2].faults().space = Some(Space::new(CAPACITY, 1_500_000));
+    nodes[2] = simulation.open(3, config, &stores[2]);
+    simulation.wait_until("the rejection", || {
+        let status = nodes[0].status().wait_on(simulation).unwrap();
+        status.nodes.iter().any(|node| node.condition == NodeCondition::Full)
+    });
+    assert!(stores[2].inner.pairs().is_empty());
+
+    set_used_percent(&stores[2], 50);
+    simulation.wait_until("the snapshot", || stores[2].inner.pairs().len() == 100);
+}
+
+#[test]
+fn a_sender_closes_its_snapshot_when_its_space_declines_and_the_copy_still_finishes() {
+    let fixture = Fixture::new("");
+    let Fixture { simulation, nodes, config, stores } = &fixture;
+    for key in 0..100 {
+        nodes[0].propose(vec![key], vec![0; 100_000]).wait_on(simulation).unwrap();
+    }
+    nodes.iter().for_each(|node| node.node().limit_snapshots(1_000_000));
+
+    let store = FaultyStore::default();
+    let _added = simulation.open(4, &join_config(&[1]), &store);
+    nodes[0].add_node(spec(4)).wait_on(simulation).unwrap();
+    nodes[0].drain_node(NodeId(3)).wait_on(simulation).unwrap();
+
+    let snapshots = || stores.iter().flat_map(|store| store.faults().snapshots.clone());
+    let open_snapshot = || snapshots().find(|snapshot| snapshot.strong_count() > 0);
+    simulation.wait_until("the copy starts", || open_snapshot().is_some());
+    let first = open_snapshot().unwrap();
+
+    fixture.set_used_percents([94; 3]);
+    assert_eq!(first.strong_count(), 1);
+
+    stores.iter().for_each(|store| set_used_percent(store, 96));
+    simulation.run_for(config.partitions.poll_interval * 2);
+    assert_eq!((first.strong_count(), store.inner.pairs().len()), (0, 0));
+
+    simulation.wait_until("the copy ends", || store.inner.pairs().len() == 100);
 }
 
 #[test]

@@ -3,17 +3,19 @@
 //! A node whose store becomes full notifies its peers at once, without the catalog, which may be unavailable or absent.
 //! The nodes then keep exchanging their reports until nothing is full. While all stores have space, there are no calls.
 
+mod decline;
 mod fills;
 
 use super::messages::{FillReport, Message};
 use crate::codec::{Tagged, decode, encode};
 use crate::context::NodeContext;
 use crate::erased::concurrent;
-use crate::local::{LocalGroups, Storage};
+use crate::local::{BlockingStore, LocalGroups, Storage};
 use crate::lock::lock;
 use crate::partition::{Command, Record};
 use crate::router::{GroupClient, Network, NodeViews};
 use crate::vitals::Space;
+use decline::Decline;
 use fills::{Fill, Fills};
 use futures_lite::FutureExt;
 use futures_util::future::join3;
@@ -102,11 +104,23 @@ impl SpaceGuard {
     }
 
     async fn measure(&self) {
+        let mut decline = Decline::default();
+
         loop {
-            if let Ok(space) = self.storage.unblock(|store| store.store().space()).await {
-                self.note_space(space.filter(|space| space.capacity > 0));
+            if let Ok(space) = self.storage.unblock(BlockingStore::space).await {
+                self.note_space(space);
+
+                if space.is_some_and(|space| decline.handle_measurement(space)) {
+                    self.close_views().await;
+                }
             }
             self.context.sleep(self.time_to_next_measurement()).await;
+        }
+    }
+
+    async fn close_views(&self) {
+        if let Ok(count @ 1..) = self.storage.unblock(|store| Ok(store.close_views())).await {
+            tracing::warn!(count, "closed the store's snapshots, which may keep deleted files; their readers restart");
         }
     }
 

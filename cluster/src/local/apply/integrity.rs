@@ -31,8 +31,7 @@ impl Applying<'_, '_> {
             Content::Snapshot => !mark.is_quarantined() && record.members.possible_leaders().contains(&local.own),
         };
         if is_needed {
-            self.transaction.timer.set_bulk();
-            local.captures.open(local, capture_id(record.group(), index), record, range, content);
+            local.captures.open(self.transaction, capture_id(record.group(), index), record, range, content);
         }
 
         let reply = Reply::Captured(Arc::clone(record), index);

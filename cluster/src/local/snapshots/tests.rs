@@ -1,6 +1,5 @@
 use super::*;
 use crate::NodeCondition;
-use crate::codec::encode;
 use crate::environment::Host;
 use crate::local::fixtures::{Concurrent, Failure};
 use crate::partition::{Attempt, Content, Members, Query};
@@ -8,6 +7,7 @@ use crate::range::Descriptor;
 use crate::store::PartitionStore;
 use crate::store::error::StoreErrorKind;
 use crate::testing::MemoryStore;
+use crate::vitals::Space;
 use raftyard_node::NodeId;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::store::Store;
@@ -159,6 +159,75 @@ fn an_offer_sees_a_snapshot_that_was_installed_during_its_checks() {
     });
 }
 
+const MIB: u64 = 1 << 20;
+
+/// A node without partitions, on a disk whose reserve is 100 MiB.
+fn node_with_free_mib(free: u64) -> Arc<Local> {
+    let space = Some(Space::new(1000 * MIB, free * MIB));
+    node_with_store(1, Concurrent { space, ..Concurrent::default() }, &[])
+}
+
+fn offer_mib(local: &Local, record: &Record, mib: u64) -> io::Result<Offer> {
+    let sender = node_with(2, &[record]);
+    sender.open(record.group()).unwrap();
+    sender.activities().note_size(record.group(), mib * MIB);
+
+    local.offer(record.group(), &header_of(&sender, record))
+}
+
+#[test]
+fn a_snapshot_starts_only_if_it_leaves_half_of_the_reserve_or_its_own_size_free() {
+    for (free, mib, fits) in [(250, 200, true), (249, 200, false), (6, 3, true), (5, 3, false), (0, 0, true)] {
+        match offer_mib(&node_with_free_mib(free), &only_partition(), mib) {
+            Ok(offer) => assert!(fits && matches!(offer, Offer::Accept(_)), "{mib} of {free} MiB"),
+            Err(error) => assert!(!fits && error.kind() == io::ErrorKind::StorageFull, "{mib} of {free} MiB"),
+        }
+    }
+}
+
+#[test]
+fn a_snapshot_waits_while_another_snapshot_needs_the_space() {
+    let [left, right] = split(&only_partition(), "m", 3);
+    let local = node_with_free_mib(249);
+
+    let first = offer_mib(&local, &left, 100).unwrap();
+    assert!(matches!(offer_mib(&local, &right, 100), Ok(Offer::Later)));
+
+    drop(first);
+    assert!(matches!(offer_mib(&local, &right, 100), Ok(Offer::Accept(_))));
+}
+
+#[test]
+fn a_snapshot_of_unknown_size_stops_before_it_fills_the_disk() {
+    let local = node_with_free_mib(2);
+    let Ok(Offer::Accept(mut sink)) = offer_mib(&local, &only_partition(), 0) else { panic!("no sink") };
+    sink.write(&0_u64.to_le_bytes()).unwrap();
+
+    let results = [(); 3].map(|()| sink.write(&vec![0; MIB as usize]).map_err(|error| error.kind()));
+    assert_eq!(results, [Ok(()), Ok(()), Err(io::ErrorKind::StorageFull)]);
+}
+
+#[test]
+fn a_snapshot_that_is_closed_during_a_read_returns_no_further_chunk() {
+    /// Closes all snapshots while it is being read.
+    struct Closing(Weak<Local>);
+
+    impl SnapshotSource for Closing {
+        fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+            self.0.upgrade().unwrap().outgoing.close_all();
+            Ok(Some("chunk".into()))
+        }
+    }
+
+    let local = node_with(1, &[&only_partition()]);
+    let id = local.outgoing.add(Box::new(Closing(Arc::downgrade(&local))));
+    let epoch = local.integrity.epoch();
+    let mut source = Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), epoch, id };
+
+    assert_eq!(source.next(1).unwrap().unwrap(), "chunk");
+    assert!(source.next(1).unwrap_err().downcast::<Withdrawn>().is_ok());
+}
+
 const SHORT_INTERVAL: Duration = Duration::from_micros(1);
 
 /// A source whose calls, other than `next`, return only when the node reports that its store hangs.
@@ -194,9 +263,9 @@ fn a_source_that_hangs_when_it_is_accepted_or_dropped_is_noticed() {
     let (in_use, _released) = flume::unbounded();
     local.monitor.start(Arc::new(Host::new(&in_use, None)), SHORT_INTERVAL, SHORT_INTERVAL);
 
-    let data = Box::new(Hanging(Arc::clone(&local)));
+    let id = local.outgoing.add(Box::new(Hanging(Arc::clone(&local))));
     let mut source =
-        Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), epoch: local.integrity.epoch(), data };
+        Guarded { local: Arc::clone(&local), record: Arc::new(only_partition()), epoch: local.integrity.epoch(), id };
     source.on_accepted(&[]);
     drop(source);
 
@@ -229,8 +298,12 @@ fn quarantining_readers(change: fn(&Local, &[Record; 2])) -> Vec<&'static str> {
     const LEFT: GroupId = GroupId(2);
 
     fn capture(local: &Local, content: Content) -> u64 {
-        local.captures.open(local, 1, &local.hosted(LEFT).unwrap().record, &KeyRange::default(), content);
-        1
+        let record = local.hosted(LEFT).unwrap().record;
+        let open = |transaction: &mut Transaction<'_>| {
+            local.captures.open(transaction, 1, &record, &KeyRange::default(), content);
+            Ok(1)
+        };
+        local.view_group(LEFT, open).unwrap()
     }
     let readers: [(_, fn(&Local)); _] = [
         ("backup", |local| drop(local.captures.read(local, capture(local, Content::Snapshot), 0, 1))),

@@ -13,7 +13,7 @@ pub(super) mod store;
 pub(super) mod witness;
 
 use crate::consistency::Checksum;
-use crate::engine::{Closing, Engine, EngineSink};
+use crate::engine::{Closing, Engine, EngineSink, Withdrawn};
 use crate::group::{
     Commands, GroupOptions, Responses, SnapshotSink, SnapshotSource, StateMachine, StateMachineFactory,
 };
@@ -29,24 +29,39 @@ pub(crate) struct MachineFailed {
     pub(crate) reason: String,
     /// The last entry passed to it, if it failed while applying entries.
     pub(super) at: Option<LogIndex>,
-    /// Whether the error was [`Closing`].
-    pub(super) is_closing: bool,
+    pub(super) kind: FailureKind,
+}
+
+/// The payload of a state machine's error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    Closing,
+    Withdrawn,
+    Other,
 }
 
 impl MachineFailed {
     pub(super) const fn new(reason: String, at: Option<LogIndex>) -> MachineFailed {
-        MachineFailed { reason, at, is_closing: false }
+        MachineFailed { reason, at, kind: FailureKind::Other }
     }
 
     /// Returns an error that fails a further call in the same way.
     pub(super) fn into_error(self) -> io::Error {
-        if self.is_closing { io::Error::other(Closing(self.reason)) } else { io::Error::other(self.reason) }
+        match self.kind {
+            FailureKind::Closing => io::Error::other(Closing(self.reason)),
+            FailureKind::Withdrawn => io::Error::other(Withdrawn(self.reason)),
+            FailureKind::Other => io::Error::other(self.reason),
+        }
     }
 
     #[cold]
     fn of_error(error: &io::Error) -> MachineFailed {
-        let is_closing = error.get_ref().is_some_and(|payload| payload.is::<Closing>());
-        MachineFailed { reason: error.to_string(), at: None, is_closing }
+        let kind = match error.get_ref() {
+            Some(payload) if payload.is::<Closing>() => FailureKind::Closing,
+            Some(payload) if payload.is::<Withdrawn>() => FailureKind::Withdrawn,
+            _ => FailureKind::Other,
+        };
+        MachineFailed { reason: error.to_string(), at: None, kind }
     }
 }
 

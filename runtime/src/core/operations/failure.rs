@@ -5,7 +5,7 @@ use crate::core::group::FailingEntry;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::machine::MachineFailed;
+use crate::core::machine::{FailureKind, MachineFailed};
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unknown;
 use raftyard_raft::{LogIndex, ReplicaId};
@@ -32,7 +32,7 @@ pub(in crate::core) fn fail_replica(
     let times = before.map_or(0, |entry| entry.times) + 1;
     replicas.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
 
-    if failed.is_closing {
+    if failed.kind == FailureKind::Closing {
         tracing::info!(%group, %index, reason = failed.reason, "the group stopped on this node, because its engine is closing");
     } else {
         tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");

@@ -8,6 +8,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Row;
+use crate::core::machine::FailureKind;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::outbox::Outbox;
@@ -125,7 +126,7 @@ impl Snapshots {
             Ok(()) => self.sending.outgoing.push(out),
             Err(failed) => {
                 abort_transfer(&mut view.links, &out);
-                if !self.fail(view, row, failed) {
+                if failed.kind == FailureKind::Withdrawn || !self.fail(view, row, failed) {
                     self.fail_sending(view.cx, view.replicas, out.receiver, view.cx.now, BACKOFF_MAX);
                 }
             }

@@ -392,3 +392,26 @@ fn the_pace_never_delays_a_preparation_until_its_timeout() {
     let timeout = TestHost::new().cx.config.snapshot_timeout;
     assert_eq!(steps_of_preparation(1, timeout / 2), 100);
 }
+
+#[test]
+fn a_withdrawn_snapshot_is_sent_again_and_does_not_stop_its_replica() {
+    struct Closed;
+
+    impl SnapshotSource for Closed {
+        fn next(&mut self, _: usize) -> std::io::Result<Option<Bytes>> {
+            Err(std::io::Error::other(crate::engine::Withdrawn("the disk is full".to_owned())))
+        }
+    }
+
+    let (mut snapshots, mut host) = leader(5_000_000);
+    send(&mut snapshots, &mut host);
+
+    let out = &mut snapshots.sending.outgoing[0];
+    out.source = Contained::new(Box::new(Closed));
+    out.rest = Bytes::new();
+    out.taken = out.sent;
+    step(&mut snapshots, &mut host);
+
+    assert!(host.replicas[0].runs());
+    assert_eq!((snapshots.sending.outgoing.len(), snapshots.sending.due.len()), (0, 1));
+}
