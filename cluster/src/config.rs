@@ -173,8 +173,8 @@ pub struct ClusterConfig {
     /// The number of replicas of each partition in a new cluster. Use [`Cluster::set_replicas`](crate::Cluster::set_replicas) to
     /// change it later. Default: 3.
     pub replicas: usize,
-    /// A partition that is larger than this is split. A smaller partition is split too if it has an eighth of its
-    /// leader's volume, and another copy would not fit there. Default: 256 MiB.
+    /// A partition that is larger than this is split. A smaller partition is split too if another copy of it would
+    /// not fit on its leader's volume. Default: 256 MiB.
     pub split_bytes: u64,
     /// A partition that serves more requests per second than this is split, if that would divide its load. Default: 20,000.
     pub split_load: u64,

@@ -31,8 +31,8 @@ const READERS_PER_THREAD: usize = 4;
 #[error("{0}")]
 pub struct Closing(pub String);
 
-/// The payload of the [`io::Error`] with which a source ends its transfer to a peer. It holds the error's text. The
-/// replica keeps running, and sends a new snapshot after a pause.
+/// The payload of the [`io::Error`] with which a source ends its transfer or its export. It holds the error's text. The
+/// replica keeps running, and a transfer starts again after a pause.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Withdrawn(pub String);

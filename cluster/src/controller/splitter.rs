@@ -31,8 +31,6 @@ const BISECTIONS_MAX: usize = 24;
 const IDS_PER_ALLOCATION: u32 = 64;
 /// A sweep over the sizes of all partitions takes at least this many policy intervals.
 const SWEEP_WINDOWS_MIN: u32 = 16;
-/// A lack of space splits a partition only until this many of its parts fit on its leader's disk.
-const PARTS_PER_DISK: u64 = 8;
 
 pub(crate) struct Splitter {
     context: NodeContext,
@@ -131,7 +129,7 @@ impl Splitter {
             return Work::Done;
         }
 
-        if let Some(usage) = usage {
+        if let Some(usage) = usage.filter(|_| activity.bytes == 0) {
             local.activities().note_size(group, usage.bytes);
         }
 
@@ -190,10 +188,11 @@ impl Splitter {
 }
 
 /// Returns the size up to which a similar disk has space for a copy of a partition. A lagging voter needs that space
-/// beside its old data, and added nodes can share only the parts of a full partition.
+/// beside its old data, and added nodes can share only the parts of a full partition. Even a full disk has space for
+/// half of its reserve.
 fn bytes_max_for(space: Space, is_full: bool) -> u64 {
     let usable = if is_full { 0 } else { space.usable() };
-    usable.max(space.capacity / PARTS_PER_DISK)
+    usable.max(space.reserve() / 2)
 }
 
 /// Returns the size of a range, and the key at which it should be split.

@@ -28,8 +28,8 @@ pub(crate) struct Activity {
     pub(super) snapshots_from: Duration,
     /// The requests per second in the last window. It is rounded up or down, so that the sum over many groups is right.
     pub(crate) load: u64,
-    /// The partition's size when this replica last led it, or zero. Its snapshots announce this size.
-    pub(super) bytes: u64,
+    /// The size that the partition's snapshots announce, or zero if it is unknown. Only a leader knows it.
+    pub(crate) bytes: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
     /// Whether the last measurement has exceeded `split_bytes`, and has found no key at which to split.
@@ -279,6 +279,9 @@ impl Activities {
         let activity = self.groups.entry(group).or_default();
         (activity.has_leader, activity.was_elected) = (has_leader, leads);
         activity.leads = leads && !activity.is_deposed;
+        if !leads {
+            activity.bytes = 0;
+        }
         if has_leader {
             self.elections.remove(&group);
         }
@@ -303,6 +306,7 @@ impl Activities {
 
     pub(super) fn note_split(&mut self, parent: GroupId, child: GroupId) {
         self.groups.entry(child).or_default().parent = Some(parent);
+        self.note_size(parent, 0);
     }
 
     pub(super) fn note_unsynced(&mut self, successor: GroupId) {

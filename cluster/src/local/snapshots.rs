@@ -129,17 +129,20 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
         return Ok(Offer::Later);
     }
 
-    if let Some(space) = space {
-        if is_receiving && !reservations.leaves_space_for(group, bytes, space) {
-            return Ok(Offer::Later);
-        }
-        local.monitor.watch_snapshot(check_space_to_start(bytes, space))?;
+    if is_receiving && space.is_some_and(|space| !reservations.leaves_space_for(group, bytes, space)) {
+        return Ok(Offer::Later);
     }
 
     sink.reservation = Some(reservations.add(group, range.clone(), bytes));
     drop(reservations);
 
     let data = local.monitor.watch_snapshot(local.monitor.time_bulk(|| local.store.restore(range)))?;
+
+    // A sink's reply lets the sender skip the data that this node has, so the size of that transfer is unknown.
+    if let Some(space) = space.filter(|_| data.reply().is_empty()) {
+        local.monitor.watch_snapshot(check_space_to_start(bytes, space))?;
+    }
+
     let data = MeteredSink::new(local, group, data, write_rate);
     sink.partition = Some((record, Box::new(data)));
     Ok(Offer::Accept(Box::new(sink)))

@@ -334,7 +334,7 @@ impl BlockingStore {
         self.local.space()
     }
 
-    /// Closes all snapshots and checksums of the store, and returns their number. Their readers start again.
+    /// Closes all snapshots and checksums of the store, and returns their number.
     pub(crate) fn close_views(&self) -> usize {
         self.local.monitor.time_bulk(|| self.local.outgoing.close_all() + self.local.captures.close_all())
     }

@@ -119,15 +119,17 @@ pub trait PartitionStore: Send + Sync + 'static {
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>>;
 
     /// Estimates the size of your data in `range`. Raftyard calls this after a partition was written to, and uses the result to
-    /// split, merge and place partitions. To split a busy partition, it also measures parts of its range.
+    /// split, merge and place partitions. To split a busy partition, it also measures parts of its range. A node
+    /// accepts a copy only if it has this much [space](PartitionStore::space), so prefer the size on disk.
     fn measure(&self, range: &KeyRange) -> io::Result<Size>;
 
     /// Returns the capacity and the free space of the store's disk. A cluster then warns before the disk fills up,
     /// marks the partitions as [full](Request::is_full), and gives the node no replica that would fill it beyond
     /// [`fill_percent_max`](crate::ClusterConfig::fill_percent_max).
     ///
-    /// Raftyard calls this once per `policy_interval`, and up to ten times per `poll_interval` when little space is
-    /// left. The default returns `None`, and the node then receives writes and replicas until the store fails.
+    /// This must be cheap, because several threads call it: up to ten times per `poll_interval`, for each measurement
+    /// of a partition, and for each MiB of an incoming snapshot. The default returns `None`, and the node then receives
+    /// writes and replicas until the store fails.
     fn space(&self) -> io::Result<Option<Space>> {
         Ok(None)
     }

@@ -120,7 +120,7 @@ impl SpaceGuard {
 
     async fn close_views(&self) {
         if let Ok(count @ 1..) = self.storage.unblock(|store| Ok(store.close_views())).await {
-            tracing::warn!(count, "closed the store's snapshots, which may keep deleted files; their readers restart");
+            tracing::warn!(count, "closed the store's snapshots, because they may keep deleted files");
         }
     }
 

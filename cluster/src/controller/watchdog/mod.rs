@@ -324,8 +324,8 @@ impl Watchdog {
         let is_low = self.space.measured().is_some_and(|space| space.is_low());
         let is_troubled = self.catalog.view().is_troubled(own);
         let rejects_snapshots = self.storage_condition().0 == NodeCondition::Full;
-        let has_stopped = is_troubled || rejects_snapshots || !self.faults.broken(1).is_empty();
-        if !is_low || !has_stopped {
+        let has_stopped = is_troubled || !self.faults.broken(1).is_empty();
+        if !(rejects_snapshots || (is_low && has_stopped)) {
             return None;
         }
 
@@ -336,7 +336,7 @@ impl Watchdog {
         let measure = move |blocking: &BlockingStore| -> io::Result<u64> {
             let mut stored = 0_u64;
             for range in &ranges {
-                stored = stored.saturating_add(blocking.store().measure(range)?.bytes);
+                stored = stored.saturating_add(blocking.monitor().time_bulk(|| blocking.store().measure(range))?.bytes);
             }
             Ok(stored)
         };

@@ -176,8 +176,8 @@ fn offer_mib(local: &Local, record: &Record, mib: u64) -> io::Result<Offer> {
 }
 
 #[test]
-fn a_snapshot_starts_only_if_it_leaves_half_of_the_reserve_or_its_own_size_free() {
-    for (free, mib, fits) in [(250, 200, true), (249, 200, false), (6, 3, true), (5, 3, false), (0, 0, true)] {
+fn a_snapshot_starts_only_if_it_leaves_a_quarter_of_the_reserve_or_its_own_size_free() {
+    for (free, mib, fits) in [(225, 200, true), (224, 200, false), (6, 3, true), (5, 3, false), (0, 0, true)] {
         match offer_mib(&node_with_free_mib(free), &only_partition(), mib) {
             Ok(offer) => assert!(fits && matches!(offer, Offer::Accept(_)), "{mib} of {free} MiB"),
             Err(error) => assert!(!fits && error.kind() == io::ErrorKind::StorageFull, "{mib} of {free} MiB"),
@@ -188,7 +188,7 @@ fn a_snapshot_starts_only_if_it_leaves_half_of_the_reserve_or_its_own_size_free(
 #[test]
 fn a_snapshot_waits_while_another_snapshot_needs_the_space() {
     let [left, right] = split(&only_partition(), "m", 3);
-    let local = node_with_free_mib(249);
+    let local = node_with_free_mib(224);
 
     let first = offer_mib(&local, &left, 100).unwrap();
     assert!(matches!(offer_mib(&local, &right, 100), Ok(Offer::Later)));

@@ -10,7 +10,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::machine::{Contained, contain};
+use crate::core::machine::{Contained, FailureKind, contain};
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
@@ -179,6 +179,7 @@ impl Snapshots {
         match contain(|| source.next(chunk_bytes_max)) {
             Ok(Some(piece)) if piece.is_empty() => Ok(None),
             Ok(piece) => Ok(Some(Exported { number, position, piece })),
+            Err(failed) if failed.kind == FailureKind::Withdrawn => Err(ControlError::SnapshotInterrupted),
             Err(failed) => {
                 self.fail(view, row, failed);
                 Err(Unavailable::GroupFailed.into())
