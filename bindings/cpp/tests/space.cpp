@@ -176,7 +176,7 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
         return rejects(to) ? failure(to) : target()->RenameFile(from, to, options, debug);
     }
     IOStatus GetFreeSpace(const std::string &, const IOOptions &, uint64_t *free, IODebugContext *) override {
-        *free = reports_full ? 0 : 1 << 30;
+        *free = reports_full ? 0 : free_bytes.load();
         return {};
     }
 
@@ -198,6 +198,7 @@ struct SmallDisk : rocksdb::FileSystemWrapper {
     // A part of the names of the files that cannot grow.
     std::atomic<const char *> full_for{nullptr};
     std::atomic<bool> reports_full{false};
+    std::atomic<uint64_t> free_bytes{1 << 30};
     std::atomic<bool> has_quota{false};
     std::atomic<int> rejections{0};
 };
@@ -277,6 +278,23 @@ TEST_F(FullDisk, CompactionsSnapshotsAndDiagnosticsFailWithoutStoppingTheStore) 
     disk->full_for = nullptr;
     EXPECT_OUTCOME(store.put({{"b", "1"}}), "ok");
     EXPECT_TRUE(compact_into(store.db(), 1 << 20).ok());
+}
+
+TEST_F(FullDisk, ASnapshotIsIngestedOnlyIfItsCompactionFits) {
+    ScriptStore sender(local.directory(1), {});
+    sender.put({{"a", incompressible(3 << 20)}});
+
+    ScriptStore store(local.directory(2), tuning);
+    store.put({{"b", incompressible(2 << 20)}});
+    ASSERT_TRUE(store.db().Flush({}).ok());
+
+    disk->free_bytes = 5 << 20;
+    EXPECT_OUTCOME(store.install(*sender.snapshot({}), {}, {}), "no space");
+    EXPECT_EQ(store.content().count("b"), 1u);
+
+    disk->free_bytes = 7 << 20;
+    EXPECT_OUTCOME(store.install(*sender.snapshot({}), {}, {}), "ok");
+    EXPECT_EQ(store.content().count("a"), 1u);
 }
 
 TEST_F(FullDisk, ClosingAndOpeningDoNotWaitForSpace) {

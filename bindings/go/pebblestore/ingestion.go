@@ -26,12 +26,15 @@ type staging struct {
 }
 
 // openStaging deletes the tables that a crash has left.
-func openStaging(disk vfs.FS, storeDir string) (*staging, error) {
+func openStaging(disk vfs.FS, storeDir string, capacity uint64) (*staging, error) {
 	dir := disk.PathJoin(storeDir, "incoming-snapshots")
 	if err := disk.RemoveAll(dir); err != nil {
 		return nil, err
 	}
-	return &staging{disk: disk, dir: dir, tableBytes: ingestedTableBytes}, disk.MkdirAll(dir, privateMode)
+
+	// A compaction rewrites an ingested table as a whole.
+	tableBytes := min(ingestedTableBytes, max(capacity/memtablesPerDisk, memtableBytesMin))
+	return &staging{disk: disk, dir: dir, tableBytes: tableBytes}, disk.MkdirAll(dir, privateMode)
 }
 
 func (s *staging) newPath() string {

@@ -70,7 +70,7 @@ func Open(dir string, options Options) (*Store, error) {
 		return nil, explainOpenError(dir, err)
 	}
 
-	staging, err := openStaging(db.disk, dir)
+	staging, err := openStaging(db.disk, dir, db.capacity)
 	if err != nil {
 		return nil, errors.Join(explainOpenError(dir, err), db.close())
 	}

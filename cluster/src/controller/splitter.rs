@@ -189,10 +189,10 @@ impl Splitter {
 
 /// Returns the size up to which a similar disk has space for a copy of a partition. A lagging voter needs that space
 /// beside its old data, and added nodes can share only the parts of a full partition. Even a full disk has space for
-/// half of its reserve.
+/// a snapshot with a third of its reserve.
 fn bytes_max_for(space: Space, is_full: bool) -> u64 {
     let usable = if is_full { 0 } else { space.usable() };
-    usable.max(space.reserve() / 2)
+    usable.max(space.reserve() / 3)
 }
 
 /// Returns the size of a range, and the key at which it should be split.

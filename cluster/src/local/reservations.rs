@@ -86,14 +86,14 @@ pub(super) fn check_space_to_start(bytes: u64, space: Space) -> io::Result<()> {
 
 /// Fails if a snapshot must stop after `received_bytes`. Its size may have been unknown or outdated.
 pub(super) fn check_space_to_continue(received_bytes: u64, space: Space) -> io::Result<()> {
-    let spared = received_bytes.min(space.reserve() / 8);
+    let spared = received_bytes.min(space.reserve()) / 2;
     if space.free < spared { Err(lack_of_space(spared, space)) } else { Ok(()) }
 }
 
-/// A snapshot must leave a quarter of the reserve free. A smaller snapshot only has to leave its own size, because it may
-/// replace the data that fills the disk.
+/// A snapshot must leave its own size or the reserve free, because a compaction may rewrite it before the store frees
+/// the old data.
 fn needed_bytes(bytes: u64, space: Space) -> u64 {
-    bytes.saturating_add(bytes.min(space.reserve() / 4))
+    bytes.saturating_add(bytes.min(space.reserve()))
 }
 
 fn lack_of_space(needed: u64, space: Space) -> io::Error {

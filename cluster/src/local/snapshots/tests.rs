@@ -176,8 +176,8 @@ fn offer_mib(local: &Local, record: &Record, mib: u64) -> io::Result<Offer> {
 }
 
 #[test]
-fn a_snapshot_starts_only_if_it_leaves_a_quarter_of_the_reserve_or_its_own_size_free() {
-    for (free, mib, fits) in [(225, 200, true), (224, 200, false), (6, 3, true), (5, 3, false), (0, 0, true)] {
+fn a_snapshot_starts_only_if_it_leaves_the_reserve_or_its_own_size_free() {
+    for (free, mib, fits) in [(300, 200, true), (299, 200, false), (6, 3, true), (5, 3, false), (0, 0, true)] {
         match offer_mib(&node_with_free_mib(free), &only_partition(), mib) {
             Ok(offer) => assert!(fits && matches!(offer, Offer::Accept(_)), "{mib} of {free} MiB"),
             Err(error) => assert!(!fits && error.kind() == io::ErrorKind::StorageFull, "{mib} of {free} MiB"),
@@ -188,7 +188,7 @@ fn a_snapshot_starts_only_if_it_leaves_a_quarter_of_the_reserve_or_its_own_size_
 #[test]
 fn a_snapshot_waits_while_another_snapshot_needs_the_space() {
     let [left, right] = split(&only_partition(), "m", 3);
-    let local = node_with_free_mib(224);
+    let local = node_with_free_mib(299);
 
     let first = offer_mib(&local, &left, 100).unwrap();
     assert!(matches!(offer_mib(&local, &right, 100), Ok(Offer::Later)));
@@ -199,12 +199,12 @@ fn a_snapshot_waits_while_another_snapshot_needs_the_space() {
 
 #[test]
 fn a_snapshot_of_unknown_size_stops_before_it_fills_the_disk() {
-    let local = node_with_free_mib(2);
+    let local = node_with_free_mib(1);
     let Ok(Offer::Accept(mut sink)) = offer_mib(&local, &only_partition(), 0) else { panic!("no sink") };
     sink.write(&0_u64.to_le_bytes()).unwrap();
 
-    let results = [(); 3].map(|()| sink.write(&vec![0; MIB as usize]).map_err(|error| error.kind()));
-    assert_eq!(results, [Ok(()), Ok(()), Err(io::ErrorKind::StorageFull)]);
+    let results = [(); 2].map(|()| sink.write(&vec![0; MIB as usize]).map_err(|error| error.kind()));
+    assert_eq!(results, [Ok(()), Err(io::ErrorKind::StorageFull)]);
 }
 
 #[test]

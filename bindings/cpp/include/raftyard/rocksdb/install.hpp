@@ -36,6 +36,7 @@ public:
 
         auto properties = table.GetTableProperties();
         bytes_ += properties->raw_key_size + properties->raw_value_size;
+        disk_bytes_ += properties->data_size;
         tables_.push_back(path);
     }
 
@@ -98,6 +99,9 @@ private:
 
     // Ingests the received tables, the deletions and the records with one atomic change of RocksDB's manifest.
     void commit_tables(const Bounds &replaced, Records records) {
+        // The tables may enter level 0. If their compaction did not fit, no later compaction could free the old data.
+        database_.check_space(disk_bytes_ + top_level_bytes(*database_.get(), database_.data()));
+
         add_deletion(replaced.start, bounds_.start);
         add_deletion(bounds_.end, replaced.end);
 
@@ -180,6 +184,7 @@ private:
     const TransferDirectory &directory_;
     std::vector<std::string> tables_;
     uint64_t bytes_ = 0;
+    uint64_t disk_bytes_ = 0;
 };
 
 } // namespace raftyard::rocks::detail

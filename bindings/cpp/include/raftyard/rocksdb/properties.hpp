@@ -21,6 +21,16 @@ inline int level_zero_tables(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *famil
     return static_cast<int>(property(db, family, rocksdb::DB::Properties::kNumFilesAtLevelPrefix + "0"));
 }
 
+// Returns the size of level 0 and of the level into which it is compacted. One compaction can take all those tables.
+inline uint64_t top_level_bytes(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
+    rocksdb::ColumnFamilyMetaData tables;
+    db.GetColumnFamilyMetaData(family, &tables);
+    uint64_t base_level = property(db, family, rocksdb::DB::Properties::kBaseLevel);
+
+    bool has_base_level = base_level > 0 && base_level < tables.levels.size();
+    return tables.levels[0].size + (has_base_level ? tables.levels[base_level].size : 0);
+}
+
 // Whether level 0 is close to stalling the writes, and a compaction will change that.
 inline bool is_crowded(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
     rocksdb::Options options = db.GetOptions(family);
