@@ -62,7 +62,7 @@ func (d oldDir) checkWritable() error {
 
 	var disk syscall.Statfs_t
 	if err := syscall.Statfs(string(d), &disk); err == nil && disk.Blocks > 0 && disk.Bavail == 0 {
-		return errors.New("its disk is full; free some space")
+		return fmt.Errorf("its disk is full (%w); free some space", syscall.ENOSPC)
 	}
 	return nil
 }

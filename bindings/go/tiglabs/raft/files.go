@@ -10,7 +10,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
+	"time"
 
 	"raftyard/tiglabs/raft/logger"
 )
@@ -74,6 +76,31 @@ func syncDir(path string) error {
 	}
 	defer dir.Close()
 	return dir.Sync()
+}
+
+// sharedSync lets the callers that wait for the same directory share one sync.
+type sharedSync struct {
+	mu sync.Mutex
+	// path and started describe the last sync that has succeeded.
+	path    string
+	started time.Time
+}
+
+// syncSince makes the changes durable that a directory has had before a time.
+func (s *sharedSync) syncSince(path string, changed time.Time) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.path == path && s.started.After(changed) {
+		return nil
+	}
+
+	started := time.Now()
+	if err := syncDir(path); err != nil {
+		return err
+	}
+	s.path, s.started = path, started
+	return nil
 }
 
 func writeJSON(path string, value any) error {

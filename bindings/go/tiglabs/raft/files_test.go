@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 )
 
 func TestDirectoriesArePrivate(t *testing.T) {
@@ -39,7 +40,7 @@ func TestDirectoriesArePrivate(t *testing.T) {
 }
 
 // A sync has no visible effect, so this test watches for the open that precedes it.
-func TestCreateRaftSyncsTheParentOfItsDirectory(t *testing.T) {
+func TestNewReplicaSyncsTheParentOfItsDirectory(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	n := c.nodes[0]
 
@@ -50,6 +51,7 @@ func TestCreateRaftSyncsTheParentOfItsDirectory(t *testing.T) {
 	c.must(err)
 
 	n.create(journalState{})
+	c.until(n.hasLog)
 
 	buffer := make([]byte, 64*KB)
 	size, err := syscall.Read(watcher, buffer)
@@ -66,4 +68,19 @@ func TestCreateRaftSyncsTheParentOfItsDirectory(t *testing.T) {
 		events = events[header+int(event.Len):]
 	}
 	t.Fatal("a power failure could remove the raft's directory")
+}
+
+// A sync of a missing directory fails, which shows whether it was attempted.
+func TestSyncIsSharedOnlyWithEarlierChangesOfTheSameDirectory(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	dir := t.TempDir()
+	earlier := time.Now().Add(-time.Second)
+
+	var shared sharedSync
+	c.must(shared.syncSince(dir, earlier))
+	c.must(os.Remove(dir))
+
+	c.must(shared.syncSince(dir, earlier))
+	c.fails(shared.syncSince(dir, time.Now()), "no such file")
+	c.fails(shared.syncSince(dir+"-other", earlier), "no such file")
 }

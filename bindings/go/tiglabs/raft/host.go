@@ -39,6 +39,8 @@ type host struct {
 	// its own threads.
 	callers     atomic.Int64
 	stopTimeout time.Duration
+	// burst counts the calls of CreateRaft within the last burstWindow.
+	burst atomic.Int64
 	// spool is raftyard.Spool, except in tests.
 	spool func(dir string, finish func(io.Reader, *raftyard.Install) error) (raftyard.Sink, error)
 }
@@ -142,6 +144,9 @@ func (h *host) create(config RaftConfig) error {
 		done()
 		return err
 	}
+
+	h.burst.Add(1)
+	time.AfterFunc(burstWindow, func() { h.burst.Add(-1) })
 
 	opened := make(chan error, 1)
 	go func() {

@@ -129,8 +129,8 @@ func (l *ledger) entry(raft uint64) ledgerEntry {
 func (l *ledger) assume(raft uint64, entry ledgerEntry) { l.rafts.LoadOrStore(raft, entry) }
 
 // recordReplica must return before any peer learns that the log has the replica.
-func (l *ledger) recordReplica(raft, log, replica uint64) {
-	l.update(raft, func(entry *ledgerEntry) {
+func (l *ledger) recordReplica(raft, log, replica uint64, linger time.Duration) {
+	l.update(raft, linger, func(entry *ledgerEntry) {
 		entry.Log = log
 		entry.Highest = max(entry.Highest, replica)
 	})
@@ -138,7 +138,7 @@ func (l *ledger) recordReplica(raft, log, replica uint64) {
 
 // recordDeletion keeps the entry's log if the raft has moved to another disk.
 func (l *ledger) recordDeletion(raft, log, replica uint64) {
-	l.update(raft, func(entry *ledgerEntry) {
+	l.update(raft, 0, func(entry *ledgerEntry) {
 		if entry.Log == log {
 			entry.Log = 0
 		}
@@ -146,12 +146,12 @@ func (l *ledger) recordDeletion(raft, log, replica uint64) {
 	})
 }
 
-func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
+func (l *ledger) update(raft uint64, linger time.Duration, change func(*ledgerEntry)) {
 	defer l.startChange(&l.raftLocks[raft%ledgerWritesMax])()
 
 	entry := l.entry(raft)
 	if change(&entry); entry != l.entry(raft) {
-		l.write(recordName(raft, raftSuffix), entry)
+		l.write(recordName(raft, raftSuffix), entry, linger)
 		l.rafts.Store(raft, entry)
 	}
 }
@@ -161,7 +161,7 @@ func (l *ledger) recordHome(log uint64, home string) {
 	defer l.startChange(&l.otherLock)()
 
 	if stored, _ := l.homes.Load(log); stored != home {
-		l.write(recordName(log, homeSuffix), home)
+		l.write(recordName(log, homeSuffix), home, 0)
 		l.homes.Store(log, home)
 	}
 }
@@ -180,7 +180,7 @@ func (l *ledger) recordPeer(peer, installation uint64) {
 	defer l.startChange(&l.otherLock)()
 
 	if _, isKnown := l.peers.Load(peer); !isKnown {
-		l.write(recordName(peer, peerSuffix), installation)
+		l.write(recordName(peer, peerSuffix), installation, 0)
 		l.peers.Store(peer, installation)
 	}
 }
@@ -196,12 +196,12 @@ func (l *ledger) startChange(record *sync.Mutex) (finish func()) {
 	}
 }
 
-func (l *ledger) write(name string, value any) {
+func (l *ledger) write(name string, value any, linger time.Duration) {
 	if l.isAbandoned() {
 		return
 	}
 
-	if err := within(ledgerTimeout, func() error { return l.journal.set(name, value) }); err != nil {
+	if err := within(ledgerTimeout, func() error { return l.journal.setLingering(name, value, linger) }); err != nil {
 		l.abandon(err)
 	}
 }

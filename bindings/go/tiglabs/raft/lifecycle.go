@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"syscall"
 	"time"
 
 	"raftyard"
@@ -53,6 +54,8 @@ func (l *lifecycle) run(opened chan<- error) {
 		return
 	}
 	opened <- nil
+	l.isInBackground = true
+
 	opening{l.replica, l.slot}.resume()
 	l.adopt()
 	l.awaitFate()
@@ -94,7 +97,11 @@ func (l *lifecycle) open() (err error) {
 	if node := l.host.config.NodeID; l.config.Leader != node || !slices.Equal(l.nodes(), []uint64{node}) {
 		return nil
 	}
+
 	// The only member can accept commands as soon as CreateRaft returns.
+	if err := (opening{l.replica, l.slot}).link(); err != nil {
+		return err
+	}
 	return retry(l.ctx, func() error {
 		if l.inspect(!l.exists); l.exists && !l.leads() && l.failedTicks == 0 && len(l.nodes()) == 1 {
 			return raftyard.ErrNotReady
@@ -205,9 +212,21 @@ func (l *lifecycle) noteCreation(err error) {
 	}
 }
 
+// create makes one attempt. A sync that the disk has failed must not be repeated.
+func (l *lifecycle) create() error {
+	err := opening{l.replica, l.slot}.link()
+	if isAny(err, syscall.EIO) {
+		l.stop(err)
+	}
+	if err != nil {
+		return err
+	}
+	return createGroup(l.replica)
+}
+
 func (l *lifecycle) inspect(isTick bool) {
 	if !l.exists {
-		l.noteCreation(createGroup(l.replica))
+		l.noteCreation(l.create())
 	}
 	l.bind(isTick)
 

@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"context"
 	"fmt"
 
 	"raftyard/tiglabs/raft/internal/agreement"
@@ -42,6 +43,7 @@ func (o opening) open() (exists bool, err error) {
 		return o.openExisting()
 	case o.adoption == nil:
 		o.rewind(0)
+		o.survey.isWaiting.Store(true)
 	case o.adoption.isAlone():
 		return o.adoption.run(func() {})
 	}
@@ -58,17 +60,18 @@ func (o opening) openExisting() (exists bool, err error) {
 	return true, o.reopen()
 }
 
-// claim checks the directory against the log. A directory without a marker asks for an empty log.
+// claim checks the directory against the log. A directory without a marker asks for an empty log, and needs link.
 func (o opening) claim() (exists, adopts bool, err error) {
 	exists, matches, err := o.slot.check(o.ctx, o.dir)
 	if err != nil {
 		return false, false, err
 	}
 	if exists && matches {
-		return true, false, o.slot.bind(o.dir, o.slot.Token)
+		return true, false, o.slot.bind(o.dir, o.slot.Token, o.linger())
 	}
 	if matches && oldDir(o.dir).has(voteName) {
-		return false, true, o.slot.bind(o.dir, o.slot.Token)
+		o.unlinkedToken = o.slot.Token
+		return false, true, nil
 	}
 	var segments []string
 	if o.dir != "" {
@@ -92,12 +95,37 @@ func (o opening) claim() (exists, adopts bool, err error) {
 		return false, false, err
 	}
 	if matches {
-		return false, adopts, o.slot.bind(o.dir, o.slot.Token)
+		o.unlinkedToken = o.slot.Token
+		return false, adopts, nil
 	}
-	if err := oldDir(o.dir).removeAdoption(); err != nil {
-		return false, false, err
+
+	o.unlinkedToken = o.proposals.nonce | 1
+	return false, adopts, oldDir(o.dir).removeAdoption()
+}
+
+// link makes the record and the marker of a new replica durable. The replica must not vote or have a group until then.
+// CreateRaft usually does not wait for it, so that consecutive calls share their syncs.
+func (o opening) link() error {
+	if o.unlinkedToken == 0 {
+		return nil
 	}
-	return false, adopts, o.slot.bind(o.dir, o.proposals.nonce|1)
+
+	// The application may delete the directory as soon as RemoveRaft has returned.
+	o.exclusion.mu.Lock()
+	defer o.exclusion.mu.Unlock()
+	if err := context.Cause(o.ctx); err != nil {
+		return err
+	}
+
+	if err := o.slot.bindNew(o.dir, o.unlinkedToken, o.linger()); err != nil {
+		return err
+	}
+	if err := oldDir(o.dir).fence(); err != nil {
+		return err
+	}
+
+	o.unlinkedToken = 0
+	return nil
 }
 
 // startAdoption sets replica.adoption if the replica must agree with its peers before it has a group. While logs are
@@ -111,17 +139,29 @@ func (o opening) startAdoption(exists, hasOldLog bool) error {
 
 	mayVote := o.host.config.AdoptLogs && o.dir != "" && !o.slot.WasDeleted || files.has(voteName)
 	if !exists && (hasOldLog || mayVote) {
+		if err := o.slot.bindNew(o.dir, o.unlinkedToken, o.linger()); err != nil {
+			return err
+		}
+		o.unlinkedToken = 0
+
 		if o.adoption, err = openAdoption(o.replica, vote); err != nil {
 			return fmt.Errorf("the log in %s cannot be adopted: %w", o.dir, err)
 		}
-	} else {
-		report := agreement.Report{Vote: vote.Vote}
-		o.exchange.publish(adoptionReport{Report: report, HasEntries: vote.HasEntries, Abstains: !vote.IsChosen})
+		return files.fence()
 	}
 
-	// A full disk must not keep an existing replica from starting.
-	if err := files.fence(); !exists {
-		return err
+	report := agreement.Report{Vote: vote.Vote}
+	o.exchange.publish(adoptionReport{Report: report, HasEntries: vote.HasEntries, Abstains: !vote.IsChosen})
+
+	if exists {
+		// A full disk must not keep an existing replica from starting.
+		files.fence()
+		return nil
+	}
+
+	// CreateRaft cannot return the errors of link, so it checks for their usual causes.
+	if err := files.checkWritable(); o.dir != "" && err != nil {
+		return fmt.Errorf("%s: %w", o.dir, err)
 	}
 	return nil
 }

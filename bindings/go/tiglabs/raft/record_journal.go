@@ -17,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"raftyard/tiglabs/raft/logger"
 )
@@ -144,7 +145,10 @@ func (j *recordJournal) ids(suffix string) (ids []uint64) {
 }
 
 // set returns once the record is durable. The value nil deletes it. After an error, a restart may find either version.
-func (j *recordJournal) set(name string, value any) error {
+func (j *recordJournal) set(name string, value any) error { return j.setLingering(name, value, 0) }
+
+// setLingering is like set, but lets further changes join the write for up to that time.
+func (j *recordJournal) setLingering(name string, value any, linger time.Duration) error {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return err
@@ -157,6 +161,10 @@ func (j *recordJournal) set(name string, value any) error {
 	batch := j.next
 	batch.changes[name] = text
 	j.mu.Unlock()
+
+	if linger > 0 {
+		waitFor(batch.done, linger)
+	}
 
 	select {
 	case <-batch.done:

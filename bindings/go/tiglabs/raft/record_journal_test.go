@@ -7,7 +7,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -32,19 +31,13 @@ func TestChangesThatWaitForAWriteShareTheNextWrite(t *testing.T) {
 	j := c.openJournal(t.TempDir())
 	c.must(j.set("first", 0))
 
-	j.writing <- struct{}{}
+	resume := c.stall(j)
 	var changes sync.WaitGroup
 	for id := range uint64(50) {
 		changes.Go(func() { j.set(recordName(id, ".x"), id) })
 	}
-	for waiting := 0; waiting < 50; runtime.Gosched() {
-		j.mu.Lock()
-		if j.next != nil {
-			waiting = len(j.next.changes)
-		}
-		j.mu.Unlock()
-	}
-	<-j.writing
+	c.until(func() bool { return j.waitingChanges() == 50 })
+	resume()
 	changes.Wait()
 
 	c.equal(bytes.Count(c.textOf(j), []byte("\n")), 2)

@@ -25,6 +25,8 @@ const (
 	sweepGrace = 24 * time.Hour
 	// unrecordedReplica is assumed as the last replica id of a deleted raft that the ledger does not know.
 	unrecordedReplica = 4096
+	// markerWritesMax is the maximum number of markers that a log writes concurrently.
+	markerWritesMax = 32
 
 	// The suffixes of a raft's record and of its knownLogs in the journal of a log.
 	recordSuffix = ".json"
@@ -57,6 +59,10 @@ type registry struct {
 	started time.Time
 	// slots maps an id to its *slot.
 	slots sync.Map
+
+	parents sharedSync
+	// markerWrites is a semaphore. Each write blocks a thread.
+	markerWrites chan struct{}
 }
 
 // slot is the stored state of one raft. Only the holder of its lock may use it, or open and close the group.
@@ -67,6 +73,8 @@ type slot struct {
 	tail    tailFile
 	disk    *disk
 	marker  markerWatch
+	// wasFound is set if the log had the group when it opened.
+	wasFound bool
 	// isDeleting may be read without the lock.
 	isDeleting atomic.Bool
 	record
@@ -74,6 +82,7 @@ type slot struct {
 
 func openRegistry(d *disk) (*registry, error) {
 	g := &registry{ctx: d.ctx, disk: d, dir: filepath.Join(d.home, "rafts"), started: time.Now()}
+	g.markerWrites = make(chan struct{}, markerWritesMax)
 	if err := ownDir(g.dir); err != nil {
 		return nil, err
 	}
@@ -95,6 +104,7 @@ func openRegistry(d *disk) (*registry, error) {
 		d.host.ledger.assume(status.Group, ledgerEntry{Log: d.id})
 
 		s := g.slot(status.Group)
+		s.wasFound = true
 		if err := s.load(); err != nil {
 			logger.Error("raft %d: %v", status.Group, err)
 		} else if s.Dir != "" {
@@ -201,14 +211,19 @@ func removeGroup(ctx context.Context, group raftyard.Group) error {
 
 // check reports whether this node has a log for the raft, and whether dir belongs to that log. It changes nothing.
 func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err error) {
-	if _, err = fetch(ctx, s.group.Status); err != nil && !isAny(err, raftyard.ErrNoSuchGroup) {
-		return false, false, err
-	}
-	exists = err == nil
 	token, err := readToken(dir)
 	if err = errors.Join(err, s.load()); err != nil {
 		return false, false, err
 	}
+
+	// A record precedes every new group, so a new raft need not wait for the library.
+	if s.wasFound || s.Token != 0 {
+		if _, err = fetch(ctx, s.group.Status); err != nil && !isAny(err, raftyard.ErrNoSuchGroup) {
+			return false, false, err
+		}
+		exists, err = err == nil, nil
+	}
+
 	previous, _ := readToken(s.Dir) // An unreadable disk must not prevent a new replica on another disk.
 	switch {
 	case token != 0 && token != s.Token:
@@ -222,8 +237,19 @@ func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err
 	return exists, token != 0 || dir == "" && exists, err
 }
 
+// bindNew is bind for a replica without a group.
+func (s *slot) bindNew(dir string, token uint64, linger time.Duration) error {
+	if token == s.Token && dir != "" {
+		// An earlier process may have been killed before it synced the marker's name.
+		if err := syncDir(dir); err != nil {
+			return err
+		}
+	}
+	return s.bind(dir, token, linger)
+}
+
 // bind writes the record before the marker, and both before the group is created.
-func (s *slot) bind(dir string, token uint64) error {
+func (s *slot) bind(dir string, token uint64, linger time.Duration) error {
 	next := record{Token: token, Dir: dir, Device: deviceOf(dir), WasDeleted: s.WasDeleted, Home: s.disk.home}
 	if !layout.IsPlain(s.disk.id) {
 		next.Log = s.disk.id
@@ -231,7 +257,7 @@ func (s *slot) bind(dir string, token uint64) error {
 
 	if next != s.record {
 		// A raft whose disk is full must still open after its paths or its device number have changed.
-		err := s.store(next)
+		err := s.store(next, linger)
 		if err != nil && (token != s.Token || !isAny(err, syscall.ENOSPC, syscall.EDQUOT)) {
 			return err
 		}
@@ -243,16 +269,21 @@ func (s *slot) bind(dir string, token uint64) error {
 	return s.marker.start(filepath.Join(dir, markerName))
 }
 
-func (s *slot) store(next record) error {
-	if err := s.journal.set(s.name(recordSuffix), next); err != nil || next.Dir == "" {
+func (s *slot) store(next record, linger time.Duration) error {
+	start := time.Now()
+	if err := s.journal.setLingering(s.name(recordSuffix), next, linger); err != nil || next.Dir == "" {
 		return err
 	}
 
 	// If a power failure removed a new directory, the raft would count as deleted, and would lose its log. This sync
 	// precedes the marker, because a retry that finds the marker stores nothing.
-	if err := syncDir(filepath.Dir(next.Dir)); err != nil {
+	g := s.disk.registry
+	if err := g.parents.syncSince(filepath.Dir(next.Dir), start); err != nil {
 		return err
 	}
+
+	g.markerWrites <- struct{}{}
+	defer func() { <-g.markerWrites }()
 	return writeJSON(filepath.Join(next.Dir, markerName), next)
 }
 

@@ -55,6 +55,10 @@ type replica struct {
 	exchange          adoptionExchange
 	// adoption is set from CreateRaft until the lifecycle runs that adoption.
 	adoption *adoption
+	// unlinkedToken is the token of a new replica until its record and its marker are durable. Only the lifecycle uses it.
+	unlinkedToken uint64
+	// isInBackground is set once CreateRaft has returned. Only the lifecycle uses it.
+	isInBackground bool
 
 	// These channels wake the lifecycle.
 	changed, ticks chan struct{}
