@@ -52,7 +52,8 @@ type Config struct {
 	// NodeID is required, and must be unique in the cluster.
 	NodeID uint64
 	// DataDir stores the log of the rafts on its own filesystem, and a small record of all other rafts. It must be on
-	// a disk. Default: $RAFTYARD_DATA_DIR/node-NODEID.
+	// a disk. Default: $RAFTYARD_DATA_DIR/node-NODEID. A server without either accepts only a MemoryStorage, whose log
+	// lasts as long as the process.
 	DataDir string
 	// AdoptLogs lets CreateRaft continue from the log files of tiglabs/raft. RAFTYARD_ADOPT_LOGS=1 also sets it.
 	AdoptLogs bool
@@ -150,8 +151,6 @@ func (c *Config) complete() error {
 		return errors.New("raft: NodeID is required")
 	case c.Resolver == nil:
 		return errors.New("raft: Resolver is required")
-	case c.DataDir == "":
-		return errors.New("raft: the log needs a directory; set Config.DataDir or RAFTYARD_DATA_DIR")
 	case c.ReadOnlyOption == ReadOnlyLeaseBased && !c.LeaseCheck:
 		return errors.New("raft: ReadOnlyLeaseBased needs a lease; set LeaseCheck")
 	}

@@ -4,7 +4,6 @@ package raft
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -23,7 +22,10 @@ const stopTimeout = 10 * time.Second
 
 // host owns the parts of a server that its disks share.
 type host struct {
-	config  Config
+	config Config
+	// isTemporary is set if the application has named no DataDir.
+	isTemporary bool
+
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
 	disks   disks
@@ -50,12 +52,22 @@ func openHost(config Config) (_ backend, err error) {
 		return nil, fmt.Errorf("raft: the NodeID %#x is reserved for logs; use one that does not start with 0x7d1", config.NodeID)
 	}
 
-	config.DataDir, err = filepath.Abs(config.DataDir)
-	if err = errors.Join(err, forwardLog()); err != nil {
+	if err := forwardLog(); err != nil {
+		return nil, err
+	}
+
+	isTemporary := config.DataDir == ""
+	if isTemporary {
+		if err := config.useTemporaryDir(); err != nil {
+			return nil, fmt.Errorf("raft: %w; %s", err, setDataDir)
+		}
+	}
+	if config.DataDir, err = filepath.Abs(config.DataDir); err != nil {
 		return nil, err
 	}
 
 	h := &host{config: config, stopTimeout: stopTimeout, ledger: &ledger{dir: filepath.Join(config.DataDir, "ledger")}}
+	h.isTemporary = isTemporary
 	h.spool = raftyard.Spool
 	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	h.disks = disks{host: h, byHome: map[string]*diskUse{}}

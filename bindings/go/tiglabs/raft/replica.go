@@ -77,6 +77,10 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	} else {
 		return nil, fmt.Errorf("raft %d: this %T cannot store the log; use wal.NewStorage", config.ID, config.Storage)
 	}
+	if r.dir != "" && h.isTemporary {
+		return nil, fmt.Errorf("raft %d: a durable log needs a directory; %s", config.ID, setDataDir)
+	}
+
 	var nonce uint64
 	if err := binary.Read(rand.Reader, binary.BigEndian, &nonce); err != nil {
 		return nil, err

@@ -192,7 +192,7 @@ func TestEnvironmentCompletesTheConfig(t *testing.T) {
 	c := &cluster{T: t}
 	config := Config{NodeID: 3, Resolver: c}
 	t.Setenv("RAFTYARD_DATA_DIR", "")
-	c.fails(config.complete(), "set Config.DataDir")
+	c.equal([]any{config.complete(), config.DataDir}, []any{nil, ""})
 	t.Setenv("RAFTYARD_DATA_DIR", "data")
 	t.Setenv("RAFTYARD_ADOPT_LOGS", "1")
 	c.must(config.complete())
