@@ -104,6 +104,29 @@ func TestRemoveRaftWaitsForApplySnapshotAndReportsTheRemoval(t *testing.T) {
 	c.equal([]any{state.restores, slices.Contains(state.reports, "stopped")}, []any{1, true})
 }
 
+func TestCallbackDoesNotWaitForItselfInRemoveRaft(t *testing.T) {
+	c := newCluster(t, 1, 1, calm)
+	isWaitedFor := make(chan bool, 1)
+
+	c.prepare = func(n *testNode, j *journal) {
+		// The depth of the call must not matter.
+		var descend func(depth int)
+		descend = func(depth int) {
+			if depth > 0 {
+				descend(depth - 1)
+				return
+			}
+			start := time.Now()
+			n.RemoveRaft(testID)
+			isWaitedFor <- time.Since(start) >= exclusionWaitMax
+		}
+		j.onLeader = func(uint64) { descend(1000) }
+	}
+
+	c.createAll()
+	c.equal(<-isWaitedFor, false)
+}
+
 // hookedSnapshot calls a function before each block.
 type hookedSnapshot struct {
 	proto.Snapshot

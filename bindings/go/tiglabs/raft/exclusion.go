@@ -3,15 +3,21 @@
 package raft
 
 import (
-	"context"
-	"reflect"
 	"runtime"
 	"sync"
+	"syscall"
 	"time"
 )
 
 // exclusionWaitMax is how long RemoveRaft waits for a callback, which may in turn be waiting for the caller.
 const exclusionWaitMax = time.Minute
+
+var (
+	// callbackThreads is the set of threads that are locked to an exclusive callback of any raft.
+	callbackThreads sync.Map
+	// callbackPermits is a semaphore, because Go exits at 10,000 threads.
+	callbackPermits = make(chan struct{}, 4096)
+)
 
 // exclusion serialises the callbacks that tiglabs/raft runs in its main loop: Snapshot, ApplySnapshot and
 // HandleLeaderChange. Applications free their state after RemoveRaft, and rely on these calls having returned.
@@ -32,36 +38,29 @@ func (e *exclusion) tryRun(r *replica, callback func()) error {
 
 func (e *exclusion) runLocked(r *replica, callback func()) error {
 	defer e.mu.Unlock()
+
+	callbackPermits <- struct{}{}
+	defer func() { <-callbackPermits }()
+
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	thread := syscall.Gettid()
+	callbackThreads.Store(thread, true)
+	defer callbackThreads.Delete(thread)
+
 	return r.guard(callback)
 }
 
 // drain waits for the running callback of a stopped replica, unless such a callback is the caller.
 func (e *exclusion) drain() {
-	if isCalledBy((*exclusion).runLocked) {
+	if _, isCallback := callbackThreads.Load(syscall.Gettid()); isCallback {
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), exclusionWaitMax)
-	defer cancel()
-
-	for !e.mu.TryLock() {
-		if !pause(ctx, time.Millisecond) {
-			return
-		}
-	}
-	e.mu.Unlock()
-}
-
-// isCalledBy searches the caller's stack, because a goroutine has no identity that a lock could record.
-func isCalledBy(function any) bool {
-	name := runtime.FuncForPC(reflect.ValueOf(function).Pointer()).Name()
-	counters := make([]uintptr, 256)
-	frames := runtime.CallersFrames(counters[:runtime.Callers(0, counters)])
-
-	for {
-		frame, hasMore := frames.Next()
-		if frame.Function == name || !hasMore {
-			return frame.Function == name
-		}
-	}
+	within(exclusionWaitMax, func() error {
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		return nil
+	})
 }
