@@ -63,7 +63,11 @@ func (d *disk) open() error {
 	if d.directory, err = os.Stat(filepath.Join(d.home, "log")); err != nil {
 		return err
 	}
-	if d.registry, err = openRegistry(d); err != nil {
+
+	if d.registry, err = openRegistry(d); isAny(err, errCorruptJournal) {
+		return fmt.Errorf(`%w; move "log" and "rafts" out of %s, and create each replica of that log with an empty `+
+			"directory and an empty state machine, so that its peers re-replicate it", err, d.home)
+	} else if err != nil {
 		return err
 	}
 

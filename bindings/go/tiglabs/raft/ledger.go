@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -78,7 +79,9 @@ func (l *ledger) load() (err error) {
 		return err
 	}
 
-	l.journal, err = openJournal(l.dir, ledgerSuffixes...)
+	if l.journal, err = openJournal(l.dir, ledgerSuffixes...); isAny(err, errCorruptJournal) {
+		err = fmt.Errorf("%w; delete it before that restart", err)
+	}
 	err = errors.Join(
 		err,
 		eachRecord(l.journal, raftSuffix, func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),

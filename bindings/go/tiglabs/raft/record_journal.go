@@ -28,7 +28,7 @@ const (
 	journalGrowthMin = 256 * KB
 )
 
-var errCorruptJournal = errors.New("the file is corrupt; restore it, or replace the replicas that it describes")
+var errCorruptJournal = errors.New("the file is corrupt")
 
 // sealLine ends a journal after a clean stop, so that corruption of the last change does not look like a torn write.
 var sealLine = encodeLine(recordSet{})

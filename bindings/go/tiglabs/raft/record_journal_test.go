@@ -119,3 +119,40 @@ func TestCorruptFileOfAnEarlierReleaseAffectsOnlyItsRecord(t *testing.T) {
 	c.fails(eachRecord(c.openJournal(dir), ".x", func(id uint64, value int) { values[id] = value }), "2.x")
 	c.equal(values, map[uint64]int{1: 1, 3: 30})
 }
+
+func TestReplicaIsReplacedAfterTheRemedyForACorruptJournal(t *testing.T) {
+	flipBit := func(path string) error {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		text[10] ^= 1
+		return os.WriteFile(path, text, 0o600)
+	}
+
+	for name, corrupt := range map[string]func(string) error{"flipped": flipBit, "deleted": os.Remove} {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 3, 3, smallSegments).onSeparateDisks().createAll()
+			n := c.nodes[2]
+			c.submit("a")
+			n.awaits("a")
+			home, lost := n.replica().disk.home, n.replica().disk.id
+
+			n.Stop()
+			c.must(corrupt(filepath.Join(home, "rafts", journalName)))
+			n.start()
+			c.fails(n.CreateRaft(n.raftConfig(journalState{})), `move "log" and "rafts" out of `+home)
+
+			n.createOther(8, c.newDisk(), c.peers[2])
+			c.submitOther(8, "another disk works")
+
+			for _, path := range []string{filepath.Join(home, "log"), filepath.Join(home, "rafts"), n.dir} {
+				c.must(os.RemoveAll(path))
+			}
+			n.create(journalState{})
+			c.submit("b")
+			n.awaits("a", "b")
+			c.equal(n.replica().disk.id == lost, false)
+		})
+	}
+}

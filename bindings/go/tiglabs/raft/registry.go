@@ -100,6 +100,11 @@ func openRegistry(d *disk) (*registry, error) {
 	})
 
 	groups, err := d.node.Groups(d.ctx)
+	if len(groups) > 0 && len(g.journal.ids(recordSuffix)) == 0 {
+		// The replicas have lost their bindings too, so they must not vote.
+		return nil, fmt.Errorf("%s has lost its records: %w", g.journal.path(), errCorruptJournal)
+	}
+
 	for _, status := range groups {
 		d.host.ledger.assume(status.Group, ledgerEntry{Log: d.id})
 
