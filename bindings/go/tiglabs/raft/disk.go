@@ -64,6 +64,7 @@ func (d *disk) open() error {
 		return err
 	}
 
+	excludeOldReleases(d.home, d.id)
 	if d.registry, err = openRegistry(d); isAny(err, errCorruptJournal) {
 		return fmt.Errorf(`%w; move "log" and "rafts" out of %s, and create each replica of that log with an empty `+
 			"directory and an empty state machine, so that its peers re-replicate it", err, d.home)

@@ -79,6 +79,7 @@ func (l *ledger) load() (err error) {
 		return err
 	}
 
+	excludeOldExport(l.dir)
 	if l.journal, err = openJournal(l.dir, ledgerSuffixes...); isAny(err, errCorruptJournal) {
 		err = fmt.Errorf("%w; delete it before that restart", err)
 	}

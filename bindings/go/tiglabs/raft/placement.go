@@ -88,7 +88,7 @@ func prepareHome(home string, server uint64) (uint64, error) {
 		if err != nil || layout.IsPlain(id) {
 			return id, err
 		}
-		return id, writeJSON(filepath.Join(home, layout.IDName), layout.Identity{ID: id})
+		return id, writeJSON(filepath.Join(home, layout.IDName), layout.NewIdentity(id))
 	}
 
 	id, err := layout.ReadID(home)

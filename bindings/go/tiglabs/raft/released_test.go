@@ -51,6 +51,7 @@ func TestTheDirectoriesOfEachReleaseOpen(t *testing.T) {
 			for _, raft := range releasedRafts {
 				c.checkReleased(raft)
 			}
+			c.nodes[0].checkRejectedByRelease()
 		})
 	}
 }
@@ -72,6 +73,17 @@ func TestTheLogsThatAReleaseWroteToSeveralDisksOpen(t *testing.T) {
 	plain := releasedRaft{id: 7, members: []uint64{1, 2}, commands: 20, dir: "log", disk: "disk1"}
 	c.checkReleased(plain)
 	c.equal(homeOf(plain), filepath.Join(first.config.DataDir, layout.PlainName))
+}
+
+// checkRejectedByRelease reads two files as the server and the export of release 0.1.5 do.
+func (n *testNode) checkRejectedByRelease() {
+	var identity struct{ ID uint64 }
+	n.c.fails(readJSON(filepath.Join(n.config.DataDir, layout.IDName), &identity), "cannot unmarshal string")
+	n.c.fails(readJSON(filepath.Join(n.config.DataDir, "ledger", "0"), &ledgerEntry{}), "invalid character")
+
+	log := n.mainDisk().id
+	n.start()
+	n.c.equal(n.mainDisk().id, log)
 }
 
 func newReleasedCluster(t *testing.T, name string) *cluster {

@@ -17,7 +17,7 @@ const (
 	MarkerName = "RAFTYARD"
 	// RootName is the directory of a disk that contains the homes.
 	RootName = ".raftyard"
-	// IDName is the file in a home that has the log's [Identity]. A plain log has no such file.
+	// IDName is the file in a home that has the log's [Identity]. A plain log of a release up to 0.1.5 lacks it.
 	IDName = "LOG"
 	// PlainName is the home in DataDir in which an earlier release has created the rafts whose other members had only
 	// plain logs, unless DataDir's own log is plain.
@@ -28,7 +28,29 @@ const (
 var ErrNoMarker = errors.New("the directory has no file " + MarkerName)
 
 // Identity is the content of the file IDName.
-type Identity struct{ ID uint64 }
+type Identity struct {
+	// Log is 0 for a plain log.
+	Log uint64
+	// ID is the log's id in a file of release 0.1.5, and is notice otherwise. That release does not know the journals,
+	// and must not run without their records. It fails to start if this field is not a number.
+	ID json.RawMessage
+}
+
+const notice = `"not corrupt: this log needs Raftyard 0.2.0 or later"`
+
+// NewIdentity returns the Identity of a log.
+func NewIdentity(log uint64) Identity {
+	if IsPlain(log) {
+		log = 0
+	}
+	return Identity{log, json.RawMessage(notice)}
+}
+
+// IsUpgraded reports whether release 0.1.5 rejects a home.
+func IsUpgraded(home string) bool {
+	var identity Identity
+	return readJSON(filepath.Join(home, IDName), &identity) == nil && string(identity.ID) == notice
+}
 
 const homeFormat = "node-%d-%016x"
 
@@ -57,7 +79,12 @@ func ReadID(home string) (uint64, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
 	}
-	return identity.ID, err
+	if err == nil && string(identity.ID) != notice {
+		var old struct{ ID uint64 }
+		err = readJSON(filepath.Join(home, IDName), &old)
+		return old.ID, err
+	}
+	return identity.Log, err
 }
 
 // Find returns the home and the id of the log that the marker in a raft's directory names. The id of a plain log is 0.
