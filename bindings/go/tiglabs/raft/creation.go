@@ -25,8 +25,8 @@ const (
 var errLostLog = errors.New("an earlier log of this member may have been lost, so a leader must replace the member; " +
 	"start a majority of the other members, or call RemoveRaftForce for this node on them")
 
-// linger returns how long a change of the lifecycle waits for other changes of a journal. A fast disk would otherwise sync
-// each change of a burst separately. A new raft waits about four times, which must precede its first election timeout.
+// linger returns how long a change of the lifecycle waits for other changes of a journal. A fast disk would otherwise
+// sync each change of a burst separately. A new raft waits about four times, all within its first election timeout.
 func (r *replica) linger() time.Duration {
 	if !r.isInBackground {
 		return 0
