@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"errors"
 	"fmt"
 	"hash/crc64"
 	"maps"
@@ -12,6 +13,7 @@ import (
 	"sync"
 	"syscall"
 
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
 
@@ -29,6 +31,11 @@ var temporaryRoot = sync.OnceValues(func() (string, error) { return createTempor
 
 // useTemporaryDir includes the address in the name, because one process may run several clusters.
 func (c *Config) useTemporaryDir() error {
+	if layout.IsWide(c.NodeID) {
+		// The peers would mistake the empty log of a new process for the log that has voted.
+		return errors.New("a NodeID of more than 32 bits needs a log that outlasts the process")
+	}
+
 	root, err := temporaryRoot()
 	if err != nil {
 		return err
@@ -50,7 +57,7 @@ func createTemporaryRoot(parent string) (string, error) {
 	siblings, _ := os.ReadDir(parent) // The creation below reports an unusable parent.
 	for _, sibling := range siblings {
 		if strings.HasPrefix(sibling.Name(), temporaryPrefix) {
-			removeIfUnlocked(filepath.Join(parent, sibling.Name()))
+			removeIfAbandoned(filepath.Join(parent, sibling.Name()), os.Geteuid())
 		}
 	}
 
@@ -61,13 +68,19 @@ func createTemporaryRoot(parent string) (string, error) {
 	return root, err
 }
 
-// removeIfUnlocked keeps an empty root, whose process may be about to lock it.
-func removeIfUnlocked(root string) {
+// removeIfAbandoned deletes a root that the user owns and no process has locked. It keeps an empty root, whose process
+// may be about to lock it.
+func removeIfAbandoned(root string, user int) {
 	descriptor, err := lockDir(root, syscall.LOCK_EX|syscall.LOCK_NB)
 	if err != nil {
 		return
 	}
 	defer syscall.Close(descriptor)
+
+	var info syscall.Stat_t
+	if err := syscall.Fstat(descriptor, &info); err != nil || int(info.Uid) != user {
+		return
+	}
 
 	if files, _ := os.ReadDir(root); len(files) > 0 {
 		// After an error, the next process repeats it.

@@ -37,3 +37,26 @@ func TestOnlyTheTemporaryLogsOfExitedProcessesAreDeleted(t *testing.T) {
 	c.must(err)
 	c.equal([]bool{isDir(running), isDir(starting), isDir(foreign + "/node-1"), isDir(exited)}, []bool{true, true, true, false})
 }
+
+func TestTemporaryLogsOfOtherUsersAreKept(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	root := filepath.Join(t.TempDir(), temporaryPrefix+"exited")
+	c.must(os.MkdirAll(filepath.Join(root, "node-1"), privateMode))
+
+	removeIfAbandoned(root, os.Geteuid()+1)
+	c.equal(isDir(filepath.Join(root, "node-1")), true)
+}
+
+// The peers could not distinguish the empty log of a new process from the log that has voted.
+func TestWideNodeIDNeedsADataDir(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	n.Stop()
+	n.config.NodeID, n.config.DataDir = 1<<32, ""
+
+	server, err := NewRaftServer(&n.config)
+	if err == nil {
+		server.Stop()
+	}
+	c.fails(err, "set Config.DataDir")
+}
