@@ -4,8 +4,10 @@ package raft
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -57,6 +59,38 @@ func TestConsecutiveNewRaftsShareAWriteAndStartOnlyAfterIt(t *testing.T) {
 }
 
 func TestNoFileAppearsInTheDirectoryAfterRemoveRaft(t *testing.T) {
+	callers := map[string]func(remove func()){
+		"goroutine": func(remove func()) { remove() },
+		"callback of another raft": func(remove func()) {
+			other := &replica{ctx: context.Background()}
+			other.exclusion.run(other, remove)
+		},
+	}
+
+	for name, call := range callers {
+		t.Run(name, func(t *testing.T) {
+			c := newCluster(t, 1, 1, smallSegments)
+			n := c.nodes[0]
+			records := n.mainDisk().registry.journal
+			resume := c.stall(records)
+
+			n.create(journalState{})
+			c.until(func() bool { return records.waitingChanges() == 1 })
+
+			hasLastFile := make(chan bool, 1)
+			go call(func() {
+				n.RemoveRaft(testID)
+				hasLastFile <- oldDir(n.dir).has(fenceName)
+			})
+			c.until(func() bool { return n.Status(testID).Stopped })
+
+			resume()
+			c.equal(<-hasLastFile, true)
+		})
+	}
+}
+
+func TestNewReplicaFollowsItsRenamedDirectory(t *testing.T) {
 	c := newCluster(t, 1, 1, smallSegments)
 	n := c.nodes[0]
 	records := n.mainDisk().registry.journal
@@ -65,15 +99,15 @@ func TestNoFileAppearsInTheDirectoryAfterRemoveRaft(t *testing.T) {
 	n.create(journalState{})
 	c.until(func() bool { return records.waitingChanges() == 1 })
 
-	hasLastFile := make(chan bool, 1)
-	go func() {
-		n.RemoveRaft(testID)
-		hasLastFile <- oldDir(n.dir).has(fenceName)
-	}()
-	c.until(func() bool { return n.Status(testID).Stopped })
-
+	previous := n.dir
+	n.dir += "-renamed"
+	c.must(os.Rename(previous, n.dir))
 	resume()
-	c.equal(<-hasLastFile, true)
+	c.submit("a")
+
+	n.start()
+	n.create(journalState{})
+	n.awaits("a")
 }
 
 func TestNewReplicaWaitsForSpaceButStopsAfterAFailedSync(t *testing.T) {

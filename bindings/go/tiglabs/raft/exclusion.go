@@ -39,7 +39,12 @@ func (e *exclusion) tryRun(r *replica, callback func()) error {
 func (e *exclusion) runLocked(r *replica, callback func()) error {
 	defer e.mu.Unlock()
 
-	callbackPermits <- struct{}{}
+	select {
+	case callbackPermits <- struct{}{}:
+	case <-r.ctx.Done():
+		// RemoveRaft and Stop must not wait for the callbacks of other rafts.
+		return ErrStopped
+	}
 	defer func() { <-callbackPermits }()
 
 	runtime.LockOSThread()
@@ -54,13 +59,16 @@ func (e *exclusion) runLocked(r *replica, callback func()) error {
 
 // drain waits for the running callback of a stopped replica, unless such a callback is the caller.
 func (e *exclusion) drain() {
-	if _, isCallback := callbackThreads.Load(syscall.Gettid()); isCallback {
-		return
+	if _, isCallback := callbackThreads.Load(syscall.Gettid()); !isCallback {
+		awaitUnlock(&e.mu)
 	}
+}
 
+// awaitUnlock waits for the current holder of a lock, but at most for exclusionWaitMax.
+func awaitUnlock(mu *sync.Mutex) {
 	within(exclusionWaitMax, func() error {
-		e.mu.Lock()
-		defer e.mu.Unlock()
+		mu.Lock()
+		defer mu.Unlock()
 		return nil
 	})
 }

@@ -126,6 +126,24 @@ func ignoreMissing(err error) error {
 	return err
 }
 
+// currentPath follows the renames of an open file. It prefers the path with which the file was opened, and also returns
+// that path for a deleted file. The path of nil is empty.
+func currentPath(file *os.File) string {
+	if file == nil {
+		return ""
+	}
+
+	opened, _ := file.Stat() // After an error, no path matches.
+	resolved, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", file.Fd()))
+
+	for _, path := range []string{file.Name(), resolved} {
+		if found, err := os.Stat(path); err == nil && os.SameFile(found, opened) {
+			return path
+		}
+	}
+	return file.Name()
+}
+
 // deviceOf returns the filesystem of a path, or of its closest ancestor that exists.
 func deviceOf(path string) uint64 {
 	var info syscall.Stat_t

@@ -158,6 +158,7 @@ func (l *lifecycle) close() {
 		logger.Error("raft %d cannot be closed: %v", l.config.ID, err)
 	}
 	l.disk.attached.Delete(l.config.ID)
+	opening{l.replica, l.slot}.closeUnlinkedDir()
 }
 
 // join makes way for the replica that the leader expects. An older replica is left over from an earlier membership.

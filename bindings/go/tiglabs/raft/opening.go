@@ -5,6 +5,7 @@ package raft
 import (
 	"context"
 	"fmt"
+	"os"
 
 	"raftyard/tiglabs/raft/internal/agreement"
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -111,21 +112,34 @@ func (o opening) link() error {
 	}
 
 	// The application may delete the directory as soon as RemoveRaft has returned.
-	o.exclusion.mu.Lock()
-	defer o.exclusion.mu.Unlock()
+	o.linking.Lock()
+	defer o.linking.Unlock()
 	if err := context.Cause(o.ctx); err != nil {
 		return err
 	}
 
-	if err := o.slot.bindNew(o.dir, o.unlinkedToken, o.linger()); err != nil {
+	// The application may have renamed the directory since CreateRaft has returned.
+	dir := currentPath(o.unlinkedDir)
+	if err := o.slot.bindNew(dir, o.unlinkedToken, o.linger()); err != nil {
 		return err
 	}
-	if err := oldDir(o.dir).fence(); err != nil {
+	if err := oldDir(dir).fence(); err != nil {
 		return err
+	}
+	if currentPath(o.unlinkedDir) != dir {
+		return fmt.Errorf("%s was renamed while its marker was written", dir)
 	}
 
 	o.unlinkedToken = 0
+	o.closeUnlinkedDir()
 	return nil
+}
+
+func (o opening) closeUnlinkedDir() {
+	if o.unlinkedDir != nil {
+		o.unlinkedDir.Close()
+		o.unlinkedDir = nil
+	}
 }
 
 // startAdoption sets replica.adoption if the replica must agree with its peers before it has a group. While logs are
@@ -159,9 +173,14 @@ func (o opening) startAdoption(exists, hasOldLog bool) error {
 		return nil
 	}
 
+	if o.dir == "" {
+		return nil
+	}
+
 	// CreateRaft cannot return the errors of link, so it checks for their usual causes.
-	if err := files.checkWritable(); o.dir != "" && err != nil {
+	if err := files.checkWritable(); err != nil {
 		return fmt.Errorf("%s: %w", o.dir, err)
 	}
-	return nil
+	o.unlinkedDir, err = os.Open(o.dir)
+	return err
 }

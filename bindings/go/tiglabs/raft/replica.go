@@ -7,8 +7,10 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
+	"os"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"raftyard"
@@ -57,6 +59,10 @@ type replica struct {
 	adoption *adoption
 	// unlinkedToken is the token of a new replica until its record and its marker are durable. Only the lifecycle uses it.
 	unlinkedToken uint64
+	// unlinkedDir is open while the lifecycle has yet to write the marker in the background.
+	unlinkedDir *os.File
+	// linking is locked while the lifecycle writes the files of a new replica.
+	linking sync.Mutex
 	// isInBackground is set once CreateRaft has returned. Only the lifecycle uses it.
 	isInBackground bool
 
@@ -122,6 +128,7 @@ func (r *replica) remove() {
 	reports := !r.isRemovalReported.Swap(true)
 	r.stop(ErrStopped)
 	r.exclusion.drain()
+	awaitUnlock(&r.linking)
 
 	if reports && r.config.Monitor != nil {
 		r.config.Monitor.RemovePartition(r.config.ID, r.peers.list())
