@@ -10,7 +10,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"syscall"
+	"time"
 
 	"raftyard/tiglabs/raft/logger"
 )
@@ -76,6 +78,31 @@ func syncDir(path string) error {
 	return dir.Sync()
 }
 
+// sharedSync lets the callers that wait for the same directory share one sync.
+type sharedSync struct {
+	mu sync.Mutex
+	// path and started describe the last sync that has succeeded.
+	path    string
+	started time.Time
+}
+
+// syncSince makes the changes durable that a directory has had before a time.
+func (s *sharedSync) syncSince(path string, changed time.Time) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if s.path == path && s.started.After(changed) {
+		return nil
+	}
+
+	started := time.Now()
+	if err := syncDir(path); err != nil {
+		return err
+	}
+	s.path, s.started = path, started
+	return nil
+}
+
 func writeJSON(path string, value any) error {
 	return replaceFile(path, func(output *bufio.Writer) error { return json.NewEncoder(output).Encode(value) })
 }
@@ -97,6 +124,24 @@ func ignoreMissing(err error) error {
 		return nil
 	}
 	return err
+}
+
+// currentPath follows the renames of an open file. It prefers the path with which the file was opened, and also returns
+// that path for a deleted file. The path of nil is empty.
+func currentPath(file *os.File) string {
+	if file == nil {
+		return ""
+	}
+
+	opened, _ := file.Stat() // After an error, no path matches.
+	resolved, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", file.Fd()))
+
+	for _, path := range []string{file.Name(), resolved} {
+		if found, err := os.Stat(path); err == nil && os.SameFile(found, opened) {
+			return path
+		}
+	}
+	return file.Name()
 }
 
 // deviceOf returns the filesystem of a path, or of its closest ancestor that exists.

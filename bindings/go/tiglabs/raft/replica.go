@@ -7,8 +7,10 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
+	"os"
 	"runtime/debug"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"raftyard"
@@ -55,6 +57,14 @@ type replica struct {
 	exchange          adoptionExchange
 	// adoption is set from CreateRaft until the lifecycle runs that adoption.
 	adoption *adoption
+	// unlinkedToken is the token of a new replica until its record and its marker are durable. Only the lifecycle uses it.
+	unlinkedToken uint64
+	// unlinkedDir is open while the lifecycle has yet to write the marker in the background.
+	unlinkedDir *os.File
+	// linking is locked while the lifecycle writes the files of a new replica.
+	linking sync.Mutex
+	// isInBackground is set once CreateRaft has returned. Only the lifecycle uses it.
+	isInBackground bool
 
 	// These channels wake the lifecycle.
 	changed, ticks chan struct{}
@@ -73,6 +83,10 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 	} else {
 		return nil, fmt.Errorf("raft %d: this %T cannot store the log; use wal.NewStorage", config.ID, config.Storage)
 	}
+	if r.dir != "" && h.isTemporary {
+		return nil, fmt.Errorf("raft %d: a durable log needs a directory; %s", config.ID, setDataDir)
+	}
+
 	var nonce uint64
 	if err := binary.Read(rand.Reader, binary.BigEndian, &nonce); err != nil {
 		return nil, err
@@ -114,6 +128,7 @@ func (r *replica) remove() {
 	reports := !r.isRemovalReported.Swap(true)
 	r.stop(ErrStopped)
 	r.exclusion.drain()
+	awaitUnlock(&r.linking)
 
 	if reports && r.config.Monitor != nil {
 		r.config.Monitor.RemovePartition(r.config.ID, r.peers.list())
