@@ -74,10 +74,12 @@ class Run:
 
     def recover_equal_volumes(self) -> None:
         self.fill()
+        capacity = len(self.stored)
         self.delete(sorted(self.stored)[::2])
         self.wait_for_writes("deleting half of the keys")
 
-        self.fill()
+        # The stores must free the deleted data, or its compaction could stand in for the added nodes.
+        self.fill(values_min=capacity * 3 // 4)
         for _ in range(ADDED_NODES):
             node = self.prepare_node()
             node.start("--join", self.nodes[0].address, "--library-defaults")
@@ -139,7 +141,7 @@ class Run:
     def connect(self, thread: int) -> Connection:
         return Connection(self.nodes[thread % len(self.nodes)].client_port)
 
-    def fill(self) -> None:
+    def fill(self, values_min: int = 0) -> None:
         started = time.monotonic()
         accepted_at = started
 
@@ -160,7 +162,7 @@ class Run:
                 self.nodes[thread % len(self.nodes)].check_running()
                 if reply.startswith("error"):
                     self.absent.add(number)
-                if REJECTION in reply and waited > FULL_SECONDS:
+                if REJECTION in reply and waited > FULL_SECONDS and len(self.stored) >= values_min:
                     return
                 if waited > RECOVERY_MAX_SECONDS:
                     raise Failure(f"a write returns: {reply}")
