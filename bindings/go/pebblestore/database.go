@@ -25,7 +25,7 @@ type database struct {
 	settings *pebble.Options
 	// capacity is the size of the disk when the store was opened.
 	capacity uint64
-	// backlogBytes is the size of the unflushed writes and of level 0 at the last review.
+	// backlogBytes is the space that flushes and compactions needed at the last review.
 	backlogBytes atomic.Uint64
 	// disk is the filesystem without the wrappers.
 	disk     vfs.FS
@@ -110,10 +110,26 @@ func (d *database) close() error {
 func (d *database) reviewBacklog() {
 	metrics := d.Metrics()
 
-	// Sequential writes leave tables in level 0 that do not overlap, and that no compaction needs to take together.
-	level0BytesMax := uint64(d.settings.L0StopWritesThreshold) * d.settings.MemTableSize
-	d.backlogBytes.Store(metrics.WAL.Size + min(uint64(metrics.Levels[0].Size), level0BytesMax))
+	d.backlogBytes.Store(backlogBytes(metrics, d.settings))
 	d.tables.pacer.review(metrics, d.settings)
+}
+
+// backlogBytes returns how much Pebble may write before it frees anything. One compaction can take all of level 0 and
+// of the next level, which grows far beyond its target while the compactions lag.
+func backlogBytes(metrics *pebble.Metrics, settings *pebble.Options) uint64 {
+	// Sequential writes leave tables in level 0 that do not overlap, and that no compaction needs to take together.
+	input := min(uint64(metrics.Levels[0].Size), uint64(settings.L0StopWritesThreshold)*settings.MemTableSize)
+
+	// The first level with tables may be a deeper level, which needs no compaction.
+	for _, level := range metrics.Levels[1:] {
+		if level.Size > 0 {
+			input += min(uint64(level.Size), metrics.Compact.EstimatedDebt)
+			break
+		}
+	}
+
+	written := uint64(max(metrics.Compact.InProgressBytes, 0))
+	return metrics.WAL.Size + input - min(input, written)
 }
 
 func (d *database) sync() error {

@@ -117,3 +117,20 @@ func TestACompactionWaitsWhileAReaderKeepsItsInputOnAFullDisk(t *testing.T) {
 	check(<-done)
 	eventually(t, "the space is free", func() bool { return usedBytes(disk) < before*3/4 })
 }
+
+func TestTheSpaceForALaggingBaseLevelIsNotFree(t *testing.T) {
+	options := DefaultPebbleOptions().EnsureDefaults()
+
+	var metrics pebble.Metrics
+	metrics.Levels[0].Size = 100
+	metrics.Levels[4].Size = 500
+	metrics.Levels[6].Size = 9000
+
+	for _, test := range []struct{ debt, written, expected uint64 }{{0, 0, 100}, {2000, 0, 600}, {2000, 450, 150}} {
+		metrics.Compact.EstimatedDebt = test.debt
+		metrics.Compact.InProgressBytes = int64(test.written)
+		if size := backlogBytes(&metrics, options); size != test.expected {
+			t.Errorf("%d bytes are kept for %+v", size, test)
+		}
+	}
+}
