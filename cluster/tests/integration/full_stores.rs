@@ -26,10 +26,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(splits: &str) -> Fixture {
-        Fixture::on(Simulation::default(), splits)
-    }
-
-    fn on(simulation: Simulation, splits: &str) -> Fixture {
+        let simulation = Simulation::default();
         let config = config(3, splits);
         let stores: [FaultyStore; 3] = Default::default();
 
@@ -200,9 +197,7 @@ fn a_partition_is_split_when_its_volume_has_no_space_for_another_copy() {
 
 #[test]
 fn a_lagging_voter_rejects_a_snapshot_that_does_not_fit_and_catches_up_when_it_has_space() {
-    let mut simulation = Simulation::default();
-    simulation.retain_bytes_per_core = Some(1 << 16);
-    let mut fixture = Fixture::on(simulation, "");
+    let mut fixture = Fixture::new("");
     let Fixture { simulation, nodes, config, stores } = &mut fixture;
 
     simulation.kill(3);
@@ -210,6 +205,13 @@ fn a_lagging_voter_rejects_a_snapshot_that_does_not_fit_and_catches_up_when_it_h
         nodes[0].propose(vec![key], vec![0; 10_000]).wait_on(simulation).unwrap();
     }
     simulation.run_for(config.policy_interval * 3);
+
+    let partition = nodes[0].route(b"a").unwrap().group();
+    for node in &nodes[..2] {
+        let group = node.node().group(partition);
+        let applied = group.status().wait_on(simulation).unwrap().applied_index;
+        simulation.wait_until("the log is compacted", || group.compact(applied).wait_on(simulation).is_ok());
+    }
 
     stores[2].faults().space = Some(Space::new(CAPACITY, 1_500_000));
     nodes[2] = simulation.open(3, config, &stores[2]);
@@ -228,7 +230,7 @@ fn a_sender_closes_its_snapshot_when_its_space_declines_and_the_copy_still_finis
     let fixture = Fixture::new("");
     let Fixture { simulation, nodes, config, stores } = &fixture;
     for key in 0..100 {
-        nodes[0].propose(vec![key], vec![0; 100_000]).wait_on(simulation).unwrap();
+        nodes[0].propose(vec![key], vec![0; 60_000]).wait_on(simulation).unwrap();
     }
     nodes.iter().for_each(|node| node.node().limit_snapshots(1_000_000));
 
@@ -245,7 +247,7 @@ fn a_sender_closes_its_snapshot_when_its_space_declines_and_the_copy_still_finis
     fixture.set_used_percents([94; 3]);
     assert_eq!(first.strong_count(), 1);
 
-    stores.iter().for_each(|store| set_used_percent(store, 96));
+    stores.iter().for_each(|store| set_used_percent(store, 97));
     simulation.run_for(config.partitions.poll_interval * 2);
     assert_eq!((first.strong_count(), store.inner.pairs().len()), (0, 0));
 

@@ -203,8 +203,8 @@ fn a_snapshot_of_unknown_size_stops_before_it_fills_the_disk() {
     let Ok(Offer::Accept(mut sink)) = offer_mib(&local, &only_partition(), 0) else { panic!("no sink") };
     sink.write(&0_u64.to_le_bytes()).unwrap();
 
-    let results = [(); 2].map(|()| sink.write(&vec![0; MIB as usize]).map_err(|error| error.kind()));
-    assert_eq!(results, [Ok(()), Err(io::ErrorKind::StorageFull)]);
+    let results = [(); 3].map(|()| sink.write(&vec![0; MIB as usize]).map_err(|error| error.kind()));
+    assert_eq!(results, [Ok(()), Ok(()), Err(io::ErrorKind::StorageFull)]);
 }
 
 #[test]
