@@ -218,8 +218,7 @@ func (r *reclaimer) compact(ctx context.Context, keys span) error {
 func (r *reclaimer) waitForSpace(ctx context.Context) error {
 	for ctx.Err() == nil {
 		capacity, available, err := diskSpace(r.db.disk, r.db.dir)
-		tables := r.db.Metrics().Table
-		if err != nil || available >= capacity/stepsPerDisk*sparedSteps || tables.ZombieCount+tables.ObsoleteCount == 0 {
+		if err != nil || available >= capacity/stepsPerDisk*sparedSteps || r.db.Metrics().Table.ZombieCount == 0 {
 			return nil
 		}
 		time.Sleep(retryPause)
