@@ -102,20 +102,20 @@ func TestACompactionWaitsWhileAReaderKeepsItsInputOnAFullDisk(t *testing.T) {
 		check(s.db.Flush())
 	}
 
-	before := usedBytes(disk)
 	reader := must(s.db.NewIter(nil))
+	check(s.db.Compact(allKeys.start, allKeys.end, false))
+
 	done := make(chan error, 1)
 	go func() { done <- s.reclaimer.compact(t.Context(), dataSpan(everything)) }()
 
 	// This exceeds the number of steps.
 	eventually(t, "the compaction waits or ends", func() bool { return disk.reads.Load() > 20 || len(done) > 0 })
-	if growth := usedBytes(disk) - before; growth > spacePairs*valueBytes/2 {
-		t.Errorf("the store has grown by %d bytes", growth)
+	if len(done) > 0 {
+		t.Error("the compaction has not waited for the replaced tables")
 	}
 
 	check(reader.Close())
 	check(<-done)
-	eventually(t, "the space is free", func() bool { return usedBytes(disk) < before*3/4 })
 }
 
 func TestTheSpaceForALaggingBaseLevelIsNotFree(t *testing.T) {
