@@ -33,7 +33,7 @@ func openStaging(disk vfs.FS, storeDir string, capacity uint64) (*staging, error
 	}
 
 	// A compaction rewrites an ingested table as a whole.
-	tableBytes := min(ingestedTableBytes, max(capacity/memtablesPerDisk, memtableBytesMin))
+	tableBytes := min(ingestedTableBytes, memtableBytesMax(capacity))
 	return &staging{disk: disk, dir: dir, tableBytes: tableBytes}, disk.MkdirAll(dir, privateMode)
 }
 

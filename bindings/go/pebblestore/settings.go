@@ -65,7 +65,7 @@ func DefaultPebbleOptions() *pebble.Options {
 // limitToDisk keeps flushes and compactions small enough for the space that a cluster leaves free. Both write their
 // output before they free anything.
 func limitToDisk(options *pebble.Options, capacity uint64) {
-	limit := int64(max(capacity/memtablesPerDisk, memtableBytesMin))
+	limit := int64(memtableBytesMax(capacity))
 	options.MemTableSize = min(options.MemTableSize, uint64(limit))
 	options.LBaseMaxBytes = min(options.LBaseMaxBytes, 2*limit)
 	options.FlushSplitBytes = min(options.FlushSplitBytes, limit/tablesPerFlush)
@@ -85,6 +85,11 @@ func limitToDisk(options *pebble.Options, capacity uint64) {
 		levels[number].TargetFileSize = min(levels[number].TargetFileSize, limit/tablesPerFlush)
 	}
 	options.Levels = levels
+}
+
+// memtableBytesMax returns the largest memtable that a disk of this capacity allows.
+func memtableBytesMax(capacity uint64) uint64 {
+	return max(capacity/memtablesPerDisk, memtableBytesMin)
 }
 
 func checkSettings(options *pebble.Options) error {

@@ -191,7 +191,7 @@ func (s *Store) HasData(keys raftyard.Range) (bool, error) {
 	return key != nil, err
 }
 
-// Space counts the unflushed writes and the top levels twice, because Pebble must write them again before it frees them.
+// Space counts the unflushed writes and the top levels twice, because Pebble rewrites them before it frees them.
 func (s *Store) Space() (capacity, available uint64, err error) {
 	capacity, available, err = diskSpace(s.db.disk, s.db.dir)
 	if errors.Is(err, vfs.ErrUnsupported) {
