@@ -71,11 +71,7 @@ func TestNoFileAppearsInTheDirectoryAfterRemoveRaft(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, 1, 1, smallSegments)
 			n := c.nodes[0]
-			records := n.mainDisk().registry.journal
-			resume := c.stall(records)
-
-			n.create(journalState{})
-			c.until(func() bool { return records.waitingChanges() == 1 })
+			resume := c.createWithStalledRecord(n)
 
 			hasLastFile := make(chan bool, 1)
 			go call(func() {
@@ -93,11 +89,7 @@ func TestNoFileAppearsInTheDirectoryAfterRemoveRaft(t *testing.T) {
 func TestNewReplicaFollowsItsRenamedDirectory(t *testing.T) {
 	c := newCluster(t, 1, 1, smallSegments)
 	n := c.nodes[0]
-	records := n.mainDisk().registry.journal
-	resume := c.stall(records)
-
-	n.create(journalState{})
-	c.until(func() bool { return records.waitingChanges() == 1 })
+	resume := c.createWithStalledRecord(n)
 
 	previous := n.dir
 	n.dir += "-renamed"
@@ -136,4 +128,14 @@ func TestNewReplicaWaitsForSpaceButStopsAfterAFailedSync(t *testing.T) {
 			c.equal([]bool{errors.Is(n.journal.state().fatal.Err, fault), n.hasLog()}, []bool{true, false})
 		})
 	}
+}
+
+// createWithStalledRecord returns when the record of a new replica waits for its journal.
+func (c *cluster) createWithStalledRecord(n *testNode) (resume func()) {
+	records := n.mainDisk().registry.journal
+	resume = c.stall(records)
+
+	n.create(journalState{})
+	c.until(func() bool { return records.waitingChanges() == 1 })
+	return resume
 }
