@@ -134,7 +134,10 @@ pub(super) fn is_worth_reporting(settings: &SharedSettings, old: Usage, new: Usa
     let SharedSettings { split_bytes, merge_bytes, split_load, .. } = *settings;
     let differs = |old: u64, new: u64, floor: u64| old.abs_diff(new) > floor.max(old / 4);
 
-    let bytes_floor = if merge_bytes > 0 { merge_bytes / 8 } else { split_bytes / 64 };
+    // A full node finds its outdated data by comparing it with these sizes, however small its partitions are. Only a
+    // growth can raise a size again, so this causes few reports.
+    let growth_floor = if merge_bytes > 0 { merge_bytes / 8 } else { split_bytes / 64 };
+    let bytes_floor = if new.bytes < old.bytes { 0 } else { growth_floor };
     let has_crossed_limit = (old.bytes > split_bytes) != (new.bytes > split_bytes);
 
     differs(old.bytes, new.bytes, bytes_floor) || differs(old.load, new.load, split_load / 16) || has_crossed_limit
@@ -151,6 +154,7 @@ mod tests {
         let cases = [
             ("a few bytes", [0, 0], [10, 0], false),
             ("more bytes", [0, 0], [11, 0], true),
+            ("the deletion of a few bytes", [10, 0], [0, 0], true),
             ("a quarter", [400, 0], [500, 0], false),
             ("more than a quarter", [400, 0], [299, 0], true),
             ("across the limit", [1000, 0], [1001, 0], true),

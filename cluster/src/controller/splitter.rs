@@ -129,7 +129,7 @@ impl Splitter {
             return Work::Done;
         }
 
-        if let Some(usage) = usage.filter(|_| activity.bytes == 0) {
+        if let Some(usage) = usage.filter(|_| activity.bytes.is_none()) {
             local.activities().note_size(group, usage.bytes);
         }
 

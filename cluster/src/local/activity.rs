@@ -28,8 +28,8 @@ pub(crate) struct Activity {
     pub(super) snapshots_from: Duration,
     /// The requests per second in the last window. It is rounded up or down, so that the sum over many groups is right.
     pub(crate) load: u64,
-    /// The size that the partition's snapshots announce, or zero if it is unknown. Only a leader knows it.
-    pub(crate) bytes: u64,
+    /// The size that the partition's snapshots announce. Only a leader knows it.
+    pub(crate) bytes: Option<u64>,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
     /// Whether the last measurement has exceeded `split_bytes`, and has found no key at which to split.
@@ -195,7 +195,7 @@ impl Activities {
     }
 
     pub(crate) fn note_size(&mut self, group: GroupId, bytes: u64) {
-        self.groups.entry(group).and_modify(|activity| activity.bytes = bytes);
+        self.groups.entry(group).and_modify(|activity| activity.bytes = Some(bytes));
     }
 
     pub(crate) fn note_unsplittable(&mut self, group: GroupId, is_unsplittable: bool) {
@@ -280,7 +280,7 @@ impl Activities {
         (activity.has_leader, activity.was_elected) = (has_leader, leads);
         activity.leads = leads && !activity.is_deposed;
         if !leads {
-            activity.bytes = 0;
+            activity.bytes = None;
         }
         if has_leader {
             self.elections.remove(&group);

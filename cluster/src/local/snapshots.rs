@@ -72,7 +72,7 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
 fn header_of(local: &Local, record: &Record) -> Bytes {
     let prefix = if local.command_rules.checks_any_of(&record.descriptor.range) { CHECKED_PREFIX } else { &[] };
     let write_rate = local.pacer().write_rate();
-    let bytes = local.activities().get(record.group()).bytes;
+    let bytes = local.activities().get(record.group()).bytes.unwrap_or(0);
 
     [prefix, &encode(&(record, write_rate, record.is_full, bytes))].concat().into()
 }
