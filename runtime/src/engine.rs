@@ -628,8 +628,9 @@ impl Query for Submitted {
         (self.mailbox, self.job.run())
     }
 
-    fn deliver(results: impl Iterator<Item = Self::Result>) {
-        let mut results = results.peekable();
+    fn deliver(results: &mut Vec<Self::Result>) {
+        results.iter_mut().for_each(|(_, done)| done.respond());
+        let mut results = results.drain(..).peekable();
 
         while let Some(mailbox) = results.peek().map(|(mailbox, _)| Arc::clone(mailbox)) {
             let same_core = std::iter::from_fn(|| results.next_if(|(other, _)| Arc::ptr_eq(other, &mailbox)));

@@ -11,7 +11,7 @@ use super::machine::{MachineFailed, OpenedMachine};
 use crate::store::{ConcurrentReads, Gauge, SharedStore};
 use crate::sync::work_for;
 use bytes::Bytes;
-use raftyard_raft::{Base, Entry, GroupId};
+use raftyard_raft::{Base, Entry, GroupId, LogIndex};
 use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
@@ -188,6 +188,14 @@ impl fmt::Debug for Done {
 }
 
 impl Done {
+    /// Responds to the caller of a concurrent read, which then does not wait for the core's next turn. The core still
+    /// needs this result, and responds itself if this method is not called.
+    pub fn respond(&mut self) {
+        if let Finished::Read(work) = &mut self.0 {
+            work.respond();
+        }
+    }
+
     /// The result for a job that was dropped because the core that should have run it is gone.
     #[cfg_attr(not(feature = "executor"), expect(dead_code, reason = "threads do whatever they are given"))]
     pub(crate) fn lost() -> Done {
@@ -332,13 +340,14 @@ impl Jobs {
     }
 
     /// Submits a [concurrent read](ConcurrentReads) to the store. Returns its claim, which holds `reply`.
-    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes, reply: Option<ReadReply>) -> Claim {
+    pub(super) fn read(&self, row: Row, group: GroupId, index: LogIndex, query: Bytes, reply: ReadReply) -> Claim {
         let queue = &mut *self.0.borrow_mut();
         let store = queue.store.as_ref().expect("only a store has concurrent reads");
 
         let mut work = queue.spare_reads.pop().unwrap_or_else(|| Box::new(QueryWork::new(Arc::clone(store))));
         work.row = row;
         work.group = group;
+        work.index = index;
         work.data = Some(query);
         work.claim.renew(reply);
         let claim = work.claim.clone();

@@ -28,7 +28,8 @@ pub(crate) trait Query: Send + 'static {
 
     fn run(self) -> Self::Result;
 
-    fn deliver(results: impl Iterator<Item = Self::Result>);
+    /// Must leave `results` empty.
+    fn deliver(results: &mut Vec<Self::Result>);
 }
 
 /// The threads exit after the pool is dropped.
@@ -218,7 +219,7 @@ impl<Q: Query> Shared<Q> {
 
         std::mem::swap(&mut state.results, spare);
         drop(state);
-        Q::deliver(spare.drain(..));
+        Q::deliver(spare);
         lock(&self.state)
     }
 
@@ -256,8 +257,8 @@ mod tests {
             self.0
         }
 
-        fn deliver(results: impl Iterator<Item = Self::Result>) {
-            let results: Vec<_> = results.collect();
+        fn deliver(results: &mut Vec<Self::Result>) {
+            let results = std::mem::take(results);
             let _ = results[0].send(results.len());
         }
     }

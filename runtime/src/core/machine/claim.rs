@@ -3,40 +3,38 @@
 use crate::request::{ReadAnswer, ReadError, Reply};
 use crate::sync::lock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 pub(in crate::core) type ReadReply = Reply<Result<ReadAnswer, ReadError>>;
 
-/// Identifies a submitted read. Its job takes the claim to start the read, or the core takes it to cancel the read.
+/// Identifies a submitted read, and holds its reply channel. The read's job takes the claim to start the read, or the
+/// core takes it to cancel the read.
 #[derive(Clone, Default)]
 pub(in crate::core) struct Claim(Arc<State>);
 
 #[derive(Default)]
 struct State {
     is_taken: AtomicBool,
-    /// Only the core sends the reply.
-    reply: Option<Mutex<Option<ReadReply>>>,
+    /// The job or the core takes this to respond, whichever is first.
+    reply: Mutex<Option<ReadReply>>,
 }
 
 impl Claim {
-    /// Returns a claim that holds the read's reply channel, so that the job can see whether the caller has left.
     pub(in crate::core) fn with_reply(reply: ReadReply) -> Claim {
-        Claim(Arc::new(State { is_taken: AtomicBool::new(false), reply: Some(Mutex::new(Some(reply))) }))
+        Claim(Arc::new(State { is_taken: AtomicBool::new(false), reply: Mutex::new(Some(reply)) }))
     }
 
     /// Turns this into the claim of a new read, and keeps the allocation if the earlier read has ended.
-    pub(in crate::core) fn renew(&mut self, reply: Option<ReadReply>) {
-        let new = State { is_taken: AtomicBool::new(false), reply: reply.map(|reply| Mutex::new(Some(reply))) };
-
+    pub(in crate::core) fn renew(&mut self, reply: ReadReply) {
         match Arc::get_mut(&mut self.0) {
-            Some(state) => *state = new,
-            None => self.0 = Arc::new(new),
+            Some(state) => *state = State { is_taken: AtomicBool::new(false), reply: Mutex::new(Some(reply)) },
+            None => *self = Claim::with_reply(reply),
         }
     }
 
     /// Takes the claim for the job. Returns false if the job must skip the read.
     pub(in crate::core) fn start(&self) -> bool {
-        let has_left = self.reply().is_some_and(|reply| reply.as_ref().is_none_or(ReadReply::is_disconnected));
+        let has_left = lock(&self.0.reply).as_ref().is_none_or(ReadReply::is_disconnected);
         !has_left && self.take()
     }
 
@@ -46,19 +44,15 @@ impl Claim {
     }
 
     pub(in crate::core) fn take_reply(&self) -> Option<ReadReply> {
-        self.reply()?.take()
+        lock(&self.0.reply).take()
     }
 
-    /// Whether the claim has held a reply channel, and the core has taken it.
-    pub(in crate::core) fn has_replied(&self) -> bool {
-        self.reply().is_some_and(|reply| reply.is_none())
+    /// For the claim of a finished job: whether the core has dropped its copy, because the read has expired or failed.
+    pub(in crate::core) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
     }
 
     pub(in crate::core) fn is(&self, other: &Claim) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-    }
-
-    fn reply(&self) -> Option<MutexGuard<'_, Option<ReadReply>>> {
-        Some(lock(self.0.reply.as_ref()?))
     }
 }

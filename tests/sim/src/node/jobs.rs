@@ -126,7 +126,11 @@ impl World {
             Phase::Waiting => match own.waiting.pop_front_if(|(_, job)| job.batch_bytes().is_none()) {
                 Some((core, job)) => {
                     let assignment = Assignment { jobs: vec![(lane, core)], batch_of: None };
-                    self.start_thread(node, assignment, || vec![job.run()])?;
+                    self.start_thread(node, assignment, || {
+                        let mut done = job.run();
+                        done.respond();
+                        vec![done]
+                    })?;
                 }
                 None => {
                     own.phase = Phase::Queued;

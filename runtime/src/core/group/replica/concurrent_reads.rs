@@ -1,7 +1,8 @@
 //! The reads of one group that its store serves [outside of the group's lane](crate::store::ConcurrentReads).
 //! Reads in the lane are also kept here if they have a deadline, because they are cancelled in the same way.
 //!
-//! A read is removed from here when its replica stops. The late result of a read that has seen deleted data therefore finds no caller.
+//! A replica that stops takes the reply channels of its reads, before any job can delete its data. The late result of
+//! a read that has seen deleted data therefore finds no caller.
 
 use crate::core::group::reads::ReadReply;
 use crate::core::machine::claim::Claim;
@@ -19,8 +20,6 @@ pub(super) struct SubmittedRead {
     pub(super) claim: Claim,
     pub(super) stage: Stage,
     pub(super) expires: Instant,
-    /// `None` if the claim holds the reply channel.
-    pub(super) reply: Option<ReadReply>,
     /// The index that was applied when the read was submitted, and the response if the store takes too long.
     pub(super) timed_out: ReadAnswer,
 }
@@ -55,7 +54,7 @@ impl Stage {
 
 impl SubmittedRead {
     fn answer(self, result: impl FnOnce(ReadAnswer) -> Result<ReadAnswer, ReadError>) -> Option<Answer> {
-        let reply = self.reply.or_else(|| self.claim.take_reply())?;
+        let reply = self.claim.take_reply()?;
         Some(Answer::Read(reply, result(self.timed_out)))
     }
 
@@ -78,7 +77,7 @@ impl SubmittedReads {
         let claim = Claim::with_reply(reply);
         let timed_out = ReadAnswer { index, response: Bytes::new() };
 
-        self.push(SubmittedRead { claim: claim.clone(), stage: Stage::InLane, expires, reply: None, timed_out });
+        self.push(SubmittedRead { claim: claim.clone(), stage: Stage::InLane, expires, timed_out });
         claim
     }
 
@@ -86,9 +85,9 @@ impl SubmittedReads {
         self.0.front().map(SubmittedRead::deadline)
     }
 
-    /// Responds to a read, unless it has expired or failed meanwhile.
+    /// Responds to a read, unless its job has responded, or it has expired or failed meanwhile.
     pub(super) fn complete(&mut self, claim: &Claim, response: Option<Bytes>, answers: &mut impl Extend<Answer>) {
-        if claim.has_replied() {
+        if claim.is_abandoned() {
             // This saves a search of all reads for each expired read.
             return;
         }
@@ -152,12 +151,12 @@ mod tests {
             Stage::StartsBy(Instant(5)),
         ]
         .map(|stage| {
-            let (claim, (reply, answer)) = (Claim::default(), oneshot::channel());
+            let (reply, answer) = oneshot::channel();
+            let claim = Claim::with_reply(reply);
             reads.push(SubmittedRead {
                 claim: claim.clone(),
                 stage,
                 expires: Instant(10),
-                reply: Some(reply),
                 timed_out: timed_out.clone(),
             });
             (claim, answer)

@@ -387,13 +387,12 @@ impl Replica {
 
         let Some(ConcurrentReads { selects: is_concurrent, timed_out }) = jobs.concurrent_reads() else { return };
         let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
-        reads.take_ready(now, raft, is_ready, answers, |ReadyRead { query, expires, has_deadline, reply }| {
-            let mut reply = Some(reply);
-            let claim = jobs.read(row, raft.group(), query, reply.take_if(|_| has_deadline));
+        reads.take_ready(now, raft, is_ready, answers, |ReadyRead { query, expires, reply, .. }| {
+            let claim = jobs.read(row, raft.group(), engine.applied, query, reply);
             let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
             let stage = Stage::new(now, expires, config.proposal_timeout);
 
-            engine.claimed_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
+            engine.claimed_reads.push(SubmittedRead { claim, stage, expires, timed_out });
             engine.is_quiet = false;
         });
     }
