@@ -308,6 +308,14 @@ static raftyard_code partition_known_damage(void *state, const raftyard_range *r
     return CALL(state, OP_KNOWN_DAMAGE, .in = range);
 }
 
+static bool partition_is_short_query(void *state, raftyard_bytes key, raftyard_bytes query) {
+    raftyard_bytes arguments[] = {key, query};
+    bool is_short = false;
+
+    NOTIFY(state, OP_IS_SHORT_QUERY, .in = arguments, .out = &is_short);
+    return is_short;
+}
+
 static void partition_on_event(void *state, const raftyard_partition_event *event) {
     NOTIFY(state, OP_EVENT, .in = event);
 }
@@ -338,8 +346,12 @@ static raftyard_partition_callbacks partition_table(uint64_t flags) {
     };
 }
 
-raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node) {
+raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, bool has_short_queries,
+                                  uintptr_t handle, raftyard_node **node) {
     raftyard_partition_callbacks table = partition_table(flags);
+    // Without the callback, a read saves a call into Go.
+    if (has_short_queries) table.is_short_query = partition_is_short_query;
+
     return raftyard_open_cluster(options, &table, (void *)handle, node);
 }
 

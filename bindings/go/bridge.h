@@ -34,6 +34,7 @@ typedef enum {
     OP_FIXTURE_QUERY,
     OP_FREE,
     OP_HAS_DATA,
+    OP_IS_SHORT_QUERY,
     OP_KNOWN_DAMAGE,
     OP_LEADER_CHANGE,
     OP_MEASURE,
@@ -85,7 +86,8 @@ void bridge_finish_relayed(bridge_relayed *relayed);
 
 raftyard_code bridge_open_engines(const raftyard_options *options, uintptr_t handle, raftyard_node **node);
 raftyard_code bridge_open_store(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
-raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, uintptr_t handle, raftyard_node **node);
+raftyard_code bridge_open_cluster(const raftyard_options *options, uint64_t flags, bool has_short_queries,
+                                  uintptr_t handle, raftyard_node **node);
 void bridge_fill_source(raftyard_source *source, uintptr_t handle);
 void bridge_fill_sink(raftyard_sink *sink, uintptr_t handle);
 void bridge_stream(const raftyard_node *node, bool is_restore, uintptr_t handle, raftyard_reply reply);

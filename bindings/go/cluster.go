@@ -37,10 +37,10 @@ func OpenCluster(config Config, store PartitionStore) (*Cluster, error) {
 	}
 
 	open := func(o *C.raftyard_options, state C.uintptr_t, n **C.raftyard_node) C.raftyard_code {
-		return C.bridge_open_cluster(o, flags, state, n)
+		return C.bridge_open_cluster(o, flags, config.IsShortQuery != nil, state, n)
 	}
 	cluster := new(Cluster)
-	if err := cluster.open(&config, "initial_nodes", partitionStoreCallee{store}, open); err != nil {
+	if err := cluster.open(&config, "initial_nodes", partitionStoreCallee{store, config.IsShortQuery}, open); err != nil {
 		return nil, err
 	}
 	return cluster, nil

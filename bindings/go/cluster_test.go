@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -185,6 +186,25 @@ func TestAClusterKeepsItsDataAcrossSplitsMergesAndRestarts(t *testing.T) {
 	equal(t, store.openBatches.Load(), 0)
 	failsWith(t, errorOf(cluster.Propose(ctx, key, nil)), raftyard.ErrStopped, "closed")
 	equal(t, string(must(startCluster(t, config, store).Read(ctx, key, nil))), "abc")
+}
+
+// stackStore responds to a query with the stack on which it runs.
+type stackStore struct{ *mapStore }
+
+func (stackStore) Read(raftyard.Request) ([]byte, error) { return debug.Stack(), nil }
+
+func TestOnlyAShortQueryRunsOnAGoroutineOfTheProgram(t *testing.T) {
+	t.Parallel()
+	config := configs(t, 1)[0]
+	config.IsShortQuery = func(key, query []byte) bool { return string(key) == "key" && string(query) == "short" }
+	cluster := createAlone(t, config, stackStore{newMapStore()})
+
+	// The stack of a library's thread starts at the callback, whereas a goroutine has first called into C.
+	hasCalledC := func(query string) bool {
+		return bytes.Contains(must(cluster.Read(ctx, []byte("key"), []byte(query))), []byte("_Cfunc_"))
+	}
+	eventually(t, func() error { return unless(hasCalledC("short"), "a thread of the library") })
+	equal(t, hasCalledC("long"), false)
 }
 
 func TestProbesNeedNoToken(t *testing.T) {

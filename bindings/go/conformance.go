@@ -109,7 +109,7 @@ func (f fixtureCallee) open(c call, directory string) error {
 	case f.OpenPartitionStore != nil:
 		opened.kind = C.STORAGE_PARTITIONS
 		store, err := f.OpenPartitionStore(directory)
-		return c.returnCallee(closingCallee{partitionStoreCallee{store}, store}, store == nil, err)
+		return c.returnCallee(closingCallee{partitionStoreCallee{PartitionStore: store}, store}, store == nil, err)
 	case f.OpenStore != nil:
 		opened.kind = C.STORAGE_STORE
 		store, err := f.OpenStore(directory)

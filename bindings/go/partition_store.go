@@ -108,7 +108,10 @@ func (PartitionStoreDefaults) OnEvent(PartitionEvent) {}
 
 func (PartitionStoreDefaults) mustEmbedPartitionStoreDefaults() {}
 
-type partitionStoreCallee struct{ PartitionStore }
+type partitionStoreCallee struct {
+	PartitionStore
+	isShortQuery func(key, query []byte) bool
+}
 
 func (s partitionStoreCallee) handle(c call) error {
 	switch args := c.args; args.op {
@@ -152,6 +155,9 @@ func (s partitionStoreCallee) handle(c call) error {
 		if namer, ok := s.PartitionStore.(UnitNamer); ok {
 			*(*C.size_t)(args.out) = C.size_t(max(0, namer.UnitLength(c.bytes())))
 		}
+	case C.OP_IS_SHORT_QUERY:
+		arguments := (*[2]C.raftyard_bytes)(args.in)
+		return c.returnBool(s.isShortQuery(borrow(arguments[0]), borrow(arguments[1])), nil)
 	case C.OP_KNOWN_DAMAGE:
 		return s.knownDamage(c.keys())
 	case C.OP_EVENT:

@@ -1,8 +1,10 @@
 // Nodes of a `Cluster` on the RocksDB store.
 #include "script_store.hpp"
 
+#include <format>
 #include <fstream>
 #include <future>
+#include <thread>
 
 namespace {
 
@@ -18,11 +20,13 @@ struct KeyValueStore : rocks::Store {
         return previous;
     }
     static std::string get(const Request &query, const rocks::View &view) {
+        if (query.data == "thread") return std::format("{}", std::this_thread::get_id());
         if (query.data == "typo") throw StoreError(StoreErrorKind::bad_query, "a typo");
         if (query.data == "rot") throw StoreError(StoreErrorKind::corrupt, "a rotten block");
         if (query.data == "plain") throw Error(RAFTYARD_CORRUPT, "from another cluster");
         return view.get(query.data.empty() ? query.key : query.data).value_or("");
     }
+    bool is_short_query(std::string_view key, std::string_view) const noexcept override { return key == "short"; }
     void on_event(const PartitionEvent &event) override {
         if (event.kind != RAFTYARD_PARTITION_SPLIT) return;
         has_split = true;
@@ -95,6 +99,16 @@ TEST_F(Clusters, AnExceptionFailsOnlyItsRequest) {
     EXPECT_FALSE(error.is_outcome_unknown);
     EXPECT_PRED2(contains, error.what(), "a planted failure");
     EXPECT_EQ(cluster.propose_exactly_once("a", "next").data(), "");
+}
+
+TEST_F(Clusters, OnlyAShortQueryRunsOnTheCallersThread) {
+    Cluster cluster = open_ready(1);
+    cluster.propose_exactly_once("short", "value");
+    std::string own = std::format("{}", std::this_thread::get_id());
+
+    EXPECT_EQ(cluster.read("short", "").data(), "value");
+    eventually([&] { return cluster.read("short", "thread").data() == own; });
+    EXPECT_NE(cluster.read("long", "thread").data(), own);
 }
 
 TEST_F(Clusters, AFailedAllocationStopsTheReplica) {

@@ -171,6 +171,11 @@ pub struct PartitionCallbacks {
     /// that data has been cleared or replaced, and never afterwards. The callback runs several times per second, and
     /// must not block or read the disk. Any other failure is ignored.
     known_damage: Option<unsafe extern "C" fn(state: *mut c_void, range: *const Range, output: *mut Output) -> Code>,
+    /// Optional. Returns whether `read` serves this query within microseconds, as it does a lookup in memory. If this
+    /// node serves such a query, `read` runs on the thread that waits for the request or polls its queue. The query is
+    /// still linearizable, but it blocks that thread, and no timeout interrupts it. This callback runs on the thread
+    /// that sends the request, and must not block. `RAFTYARD_SERIAL_READS` turns short queries off.
+    is_short_query: Option<unsafe extern "C" fn(state: *mut c_void, key: Slice, query: Slice) -> bool>,
 }
 
 table!(PartitionCallbacks: records, begin, apply, clear, commit, end, sync, read, snapshot, restore, measure, has_data;
@@ -205,6 +210,13 @@ impl PartitionStore for ForeignPartitions {
 
     fn accepts_concurrent_reads(&self) -> bool {
         self.0.table.flags & RAFTYARD_SERIAL_READS == 0
+    }
+
+    fn is_short_query(&self, key: &[u8], query: &[u8]) -> bool {
+        let Some(is_short) = self.0.table.is_short_query else { return false };
+
+        // SAFETY: the application keeps its state valid until `release`, and both slices outlive the call.
+        unsafe { is_short(self.0.state.0, Slice::lend(key), Slice::lend(query)) }
     }
 
     fn has_cheap_snapshots(&self) -> bool {

@@ -82,6 +82,8 @@ public:
     // Returns false if the store cannot scan.
     virtual bool scan_pairs(Range, Direction, const PairVisitor &) { return false; }
     virtual size_t unit_length(std::string_view) const { return 0; }
+    // Return true if `read` needs only microseconds for a query. It then runs on the thread that awaits its request.
+    virtual bool is_short_query(std::string_view /*key*/, std::string_view /*query*/) const noexcept { return false; }
     virtual bool accepts_concurrent_batches() const { return false; }
     virtual bool accepts_concurrent_reads() const { return true; }
     // Return true if `snapshot` takes only microseconds and copies no data. A backup is then from one moment.
@@ -169,6 +171,9 @@ inline raftyard_partition_callbacks callbacks_of(const std::shared_ptr<Partition
     };
     table.unit_length = [](void *state, raftyard_bytes key, size_t *length, raftyard_output *output) {
         return guard(output, [&] { *length = as<State>(state)->unit_length(view(key)); });
+    };
+    table.is_short_query = [](void *state, raftyard_bytes key, raftyard_bytes query) {
+        return as<State>(state)->is_short_query(view(key), view(query));
     };
     table.known_damage = [](void *state, const raftyard_range *range, raftyard_output *output) {
         return guard(output, [&] {

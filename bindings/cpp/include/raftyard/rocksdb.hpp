@@ -10,7 +10,7 @@
 
 namespace raftyard::rocks {
 
-// Holds all partitions of a node. A subclass can override `on_event` and `decrypts_snapshots`.
+// Holds all partitions of a node. A subclass can override `on_event`, `is_short_query` and `decrypts_snapshots`.
 class Store : public PartitionStore {
 public:
     // Opens or creates the store in `directory`, which it owns and gives the mode 0700. The functions are called from
