@@ -95,6 +95,7 @@ impl Cluster {
         let builder = builder.with_default_retention(RETAIN_BYTES_PER_CORE);
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         config.partitions.check_node(&builder).map_err(OpenError::Config)?;
+        let builder = builder.with_default_cores(store.accepts_concurrent_batches())?;
         let stack_bytes = builder.options().apply_stack_bytes;
 
         // With a resolver, the catalog's addresses need not be used.

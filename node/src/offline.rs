@@ -81,6 +81,11 @@ impl StoppedNode {
         self.cluster
     }
 
+    /// The number of cores with which the node has last run.
+    pub(crate) fn cores(&self) -> u16 {
+        self.logs.len() as u16
+    }
+
     /// Reads and verifies all logs, and returns the replicas in them. A group can appear more than once if the node
     /// stopped while the group was moving between cores.
     ///

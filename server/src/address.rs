@@ -16,7 +16,7 @@ pub(super) const PORT: u16 = 6379;
 pub(crate) struct Ports {
     /// The address for clients.
     pub(super) clients: Address,
-    /// The replication port of the node's first core.
+    /// The node's replication port.
     pub(super) replication: u16,
 }
 

@@ -7,7 +7,7 @@ use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::cores::CoreId;
 use raftyard_node::settings::Durability;
 use raftyard_node::{Node, NodeId};
-use raftyard_testkit::{TIMEOUT, eventually, free_port_ranges, poll_within, wait_until};
+use raftyard_testkit::{TIMEOUT, eventually, free_address, free_port_ranges, poll_within, wait_until};
 use std::process::Command;
 use std::time::Duration;
 
@@ -41,6 +41,25 @@ fn two_busy_partitions_on_one_core_are_separated_while_they_serve() {
 
     for key in keys {
         assert_eq!(cluster.read(key, "").wait().unwrap(), "x".repeat(rounds));
+    }
+}
+
+#[test]
+fn a_directory_keeps_its_number_of_cores_unless_the_program_sets_another() {
+    let directory = tempfile::tempdir().unwrap();
+    let address = free_address();
+    let store = MemoryStore::default();
+
+    let mut config = config(1, "b");
+    config.initial_nodes[0].address = address;
+    let builder = Node::builder(NodeId(1), directory.path()).listen(address).segment_bytes(4 << 20);
+
+    for (builder, cores) in [(builder.clone().cores(3), 3), (builder.clone(), 3), (builder.cores(1), 1)] {
+        let cluster = Cluster::open(builder, config.clone(), store.clone()).unwrap();
+        assert_eq!(cluster.node().cores(), cores);
+
+        identity(&cluster);
+        cluster.shutdown().unwrap();
     }
 }
 

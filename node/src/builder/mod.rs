@@ -6,6 +6,7 @@ use crate::settings::config::NodeConfig;
 use crate::settings::node_settings::NodeSettings;
 use crate::settings::options::NodeOptions;
 use crate::settings::{AddressBook, GroupOptions, HostPort};
+use crate::startup::core_count::default_cores;
 use crate::startup::error::OpenError;
 use crate::store::Store;
 use crate::testing::Simulation;
@@ -243,6 +244,18 @@ impl NodeBuilder {
             self.settings.has_default_budget = true;
         }
         self
+    }
+
+    /// Lets the number of cores follow the data directory or the host, unless the program has chosen it. This is not
+    /// part of the supported API.
+    #[doc(hidden)]
+    pub fn with_default_cores(mut self, can_use_several: bool) -> Result<NodeBuilder, OpenError> {
+        let is_chosen = self.settings.chosen.cores || !self.settings.options.cpus.is_empty();
+
+        if !is_chosen && self.simulation.is_none() {
+            self.settings.config.cores = default_cores(&self.settings, can_use_several)?;
+        }
+        Ok(self)
     }
 
     /// Changes the node's id. This is not part of the supported API.

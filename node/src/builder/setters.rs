@@ -4,7 +4,7 @@ use super::NodeBuilder;
 #[cfg(feature = "tls")]
 use crate::settings::NodeTls;
 use crate::settings::table::{
-    Setting, boolean, choice, count, duration, io_driver, list, listen_address, optional, size,
+    Setting, boolean, choice, count, cpus, duration, io_driver, list, listen_address, optional, size,
 };
 use crate::settings::{Durability, GroupOptions, HostPort, IoDriver, NodeConfig, Resolver, WriteMode};
 use crate::status::Trace;
@@ -123,8 +123,7 @@ settings! {
         /// Sets the cluster's id. The node rejects peers and data directories of another cluster. Default: 1.
         cluster in config: u64 = count,
 
-        /// Sets the address at which core 0 listens for other nodes. Core `n` uses this port plus `n`. Default:
-        /// 127.0.0.1:0.
+        /// Sets the address at which the node listens for other nodes. Default: 127.0.0.1:0.
         ///
         /// [`listen_address`](crate::settings::listen_address) converts a host name or `:PORT` to such an address.
         listen in config: SocketAddr = listen_address,
@@ -140,9 +139,6 @@ settings! {
 
     /// # Threads
     impl NodeBuilder {
-        /// Sets the number of cores. A core is a thread with its own write-ahead log. Default: 1.
-        cores in config: u16 = count,
-
         /// Sets whether each core is pinned to a separate CPU. Turn this on only if the node has a dedicated host or
         /// CPU set. Default: false.
         pin in config: bool = boolean,
@@ -301,10 +297,40 @@ settings! {
     }
 
     custom_methods {
+        cores = count,
+        cpus = cpus,
         segment_bytes = size,
         batch_bytes_max = size,
         entry_bytes_max = size,
         wal_dirs = list(|path| Ok(path.to_owned())),
+    }
+}
+
+/// # Cores
+impl NodeBuilder {
+    /// Sets the number of cores. A core is a thread with its own write-ahead log. Default: 1.
+    ///
+    /// Without this call, a `Cluster` keeps the number that its directory has. A new node whose store accepts
+    /// concurrent batches takes a quarter of the CPUs of its container, and at most one core per 4 GiB of its volume.
+    ///
+    /// See [`NodeConfig::cores`] for details.
+    pub fn cores(mut self, cores: u16) -> NodeBuilder {
+        self.settings.config.cores = cores;
+        self.settings.chosen.cores = true;
+        self
+    }
+
+    /// Pins the cores to these CPUs. Unless you set [`cores`](NodeBuilder::cores), the node has one core per CPU in the
+    /// list. Default: empty.
+    ///
+    /// See [`NodeOptions::cpus`](crate::settings::NodeOptions::cpus) for details.
+    pub fn cpus(mut self, cpus: impl IntoIterator<Item = usize>) -> NodeBuilder {
+        self.settings.options.cpus = cpus.into_iter().collect();
+
+        if !self.settings.chosen.cores {
+            self.settings.config.cores = u16::try_from(self.settings.options.cpus.len()).unwrap_or(u16::MAX).max(1);
+        }
+        self
     }
 }
 

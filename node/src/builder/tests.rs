@@ -200,3 +200,21 @@ fn a_default_retention_never_overrides_the_choice_of_the_program() {
     assert_eq!(budget(new().retain_bytes(1 << 30)), None);
     assert_eq!(budget(new().retain_entries(1 << 30)), None);
 }
+
+#[test]
+fn a_list_of_cpus_has_one_separate_cpu_per_core() {
+    let parse = crate::settings::table::cpus;
+    assert_eq!(parse("2-4, 8,"), Ok(vec![2, 3, 4, 8]));
+    assert!(["4-2", "a", "1-", "0-99999999999"].iter().all(|text| parse(text).is_err()));
+
+    assert_eq!(builder().cpus([2, 3]).config().cores, 2);
+    for (builder, problem) in [
+        (builder().cores(3).cpus([2, 3]), "has 2 CPUs, but cores = 3"),
+        (builder().cpus([2, 3]).cores(1), "has 2 CPUs, but cores = 1"),
+        (builder().cpus([2, 2]), "CPU 2 is listed twice"),
+        (builder().cpus([1024]), "above the maximum"),
+    ] {
+        let error = builder.validate().expect_err(problem).to_string();
+        assert!(error.contains(problem), "{error}");
+    }
+}

@@ -11,7 +11,8 @@ use std::net::TcpStream;
 impl Node {
     /// Passes a peer's connection to a core of a node with an
     /// [`external_listener`](crate::NodeBuilder::external_listener). You may have peeked at the connection, but must
-    /// not have read from it. The connection is closed if the core does not exist, has stopped, or listens itself.
+    /// not have read from it. Core 0 passes a connection on to the core that the peer has dialled. The connection
+    /// is closed if the core does not exist or has stopped.
     pub fn accept(&self, core: CoreId, connection: TcpStream) {
         if core.0 < self.router().count() {
             drop(self.router().mailbox(core).post(Request::Accept(connection.into())));

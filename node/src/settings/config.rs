@@ -5,7 +5,6 @@ use crate::startup::preflight::descriptors_needed;
 use raftyard_raft::{NodeId, Settings};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::driver::address_of_core;
 use raftyard_storage::io::{WalId, WriteMode};
 use raftyard_storage::wal::WalConfig;
 use std::collections::BTreeMap;
@@ -51,19 +50,22 @@ pub struct NodeConfig {
     /// The directory for the node's write-ahead logs. The node creates it if it is missing. Its filesystem must not be
     /// an in-memory filesystem such as tmpfs. You must set it, because the default is an empty path.
     pub data_dir: PathBuf,
-    /// The address at which core 0 listens for other nodes. Core `n` listens on this address's port number plus `n`.
-    /// Port 0 lets the operating system choose a port, and is allowed only with one core and no peers.
-    /// Default: 127.0.0.1:0.
+    /// The address at which the node listens for other nodes. Port 0 lets the operating system choose a port, and is
+    /// allowed only without peers. Default: 127.0.0.1:0.
     pub listen: SocketAddr,
     /// The `listen` address of every other node. An entry for this node is ignored, so all nodes can share one map.
     /// Default: empty.
     pub peers: BTreeMap<NodeId, SocketAddr>,
     /// Number of cores, from 1 to [`NodeConfig::CORES_MAX`]. A core is a thread with its own write-ahead log. If you
     /// change this number, the next startup redistributes the groups among the cores. During that startup, the node
-    /// copies the log of each group that moves to another core. Default: 1.
+    /// copies the log of each group that moves to another core.
+    ///
+    /// Unless you call [`NodeBuilder::cores`](crate::NodeBuilder::cores) or set another number, a `Cluster` follows its
+    /// host. Default: 1.
     pub cores: u16,
     /// Whether to pin each core's thread to a separate CPU. The cores take the first CPUs on which the opening thread
-    /// may run, so turn this on only if the node has a dedicated host or CPU set. Default: false.
+    /// may run, so turn this on only if the node has a dedicated host or CPU set. Otherwise, name the
+    /// [`cpus`](crate::settings::NodeOptions::cpus). Default: false.
     pub pin: bool,
     /// Whether commands are fsynced before they are acknowledged. Default: Sync.
     pub durability: Durability,
@@ -346,11 +348,8 @@ impl NodeConfig {
 
         let NodeConfig { listen, cores, .. } = *self;
         check_ranges(&[("cores", cores.into(), Self::CORES_MAX.into())])?;
-        if listen.port() == 0 && (cores > 1 || self.other_nodes().next().is_some()) {
-            return Err(invalid(format!("listen = {listen}: port 0 is allowed only with one core and no peers")));
-        }
-        if address_of_core(listen, CoreId(cores - 1)).is_none() {
-            return Err(invalid(format!("listen = {listen}: the ports of {cores} cores would go beyond 65535")));
+        if listen.port() == 0 && self.other_nodes().next().is_some() {
+            return Err(invalid(format!("listen = {listen}: port 0 is allowed only without peers")));
         }
         Ok(())
     }
@@ -427,15 +426,11 @@ mod tests {
 
     #[test]
     fn an_error_names_the_field_and_the_value() {
-        let cases: [(NodeConfig, &str); 19] = [
+        let cases: [(NodeConfig, &str); 18] = [
             (NodeConfig { node: NodeId(0), ..valid_config() }, "node = 0"),
             (NodeConfig { data_dir: PathBuf::new(), ..valid_config() }, "data_dir"),
             (NodeConfig { cores: 0, ..valid_config() }, "cores = 0"),
-            (
-                NodeConfig { cores: 2, listen: "127.0.0.1:65535".parse().expect("valid"), ..valid_config() },
-                "listen = 127",
-            ),
-            (NodeConfig { cores: 2, ..valid_config() }, "port 0"),
+            (NodeConfig { peers: [(NodeId(9), ([127, 0, 0, 1], 1).into())].into(), ..valid_config() }, "port 0"),
             (NodeConfig { mailbox_max: 0, ..valid_config() }, "mailbox_max = 0"),
             (
                 NodeConfig { mailbox_max: usize::MAX, ..valid_config() },

@@ -11,6 +11,9 @@ const LOG_TARGET: &str = "raftyard::options";
 /// The limit that applies if [`NodeOptions::wal_index_bytes_max`] is `None` and the retention was not raised.
 const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
 
+/// The highest number that fits into the C library's set of CPUs.
+pub(crate) const CPU_NUMBER_MAX: usize = 1023;
+
 /// The settings of a node. Programs pass them as two public structs, and all code in this crate takes them together.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeSettings {
@@ -21,19 +24,21 @@ pub(crate) struct NodeSettings {
     pub(crate) has_default_budget: bool,
 }
 
-/// Which sizes the program has chosen. The other sizes follow the chosen sizes and the volume.
+/// Which settings the program has chosen. The others follow the chosen settings and the host.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Chosen {
+    pub(crate) cores: bool,
     pub(crate) segment_bytes: bool,
     pub(crate) batch_bytes_max: bool,
     pub(crate) entry_bytes_max: bool,
 }
 
 impl NodeSettings {
-    /// A size counts as chosen if it differs from its default.
+    /// A setting counts as chosen if it differs from its default.
     pub(crate) fn new(config: NodeConfig, options: NodeOptions) -> NodeSettings {
         let defaults = NodeConfig::default();
         let chosen = Chosen {
+            cores: config.cores != defaults.cores,
             segment_bytes: config.segment_bytes != defaults.segment_bytes,
             batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
             entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
@@ -44,7 +49,24 @@ impl NodeSettings {
 
     pub(crate) fn validate(&self) -> Result<(), OpenError> {
         self.config.validate()?;
-        self.options.validate()
+        self.options.validate()?;
+        self.validate_cpus()
+    }
+
+    fn validate_cpus(&self) -> Result<(), OpenError> {
+        let cpus = &self.options.cpus;
+        let cores = self.config.cores;
+
+        let problem = if let Some(cpu) = cpus.iter().find(|cpu| **cpu > CPU_NUMBER_MAX) {
+            format!("CPU {cpu} is above the maximum of {CPU_NUMBER_MAX}")
+        } else if !cpus.is_empty() && cpus.len() != usize::from(cores) {
+            format!("the list has {} CPUs, but cores = {cores}; list one CPU per core", cpus.len())
+        } else if let Some((_, cpu)) = cpus.iter().enumerate().find(|(index, cpu)| cpus[..*index].contains(cpu)) {
+            format!("CPU {cpu} is listed twice; give each core a separate CPU")
+        } else {
+            return Ok(());
+        };
+        Err(OpenError::Config(format!("cpus: {problem}")))
     }
 
     /// Returns how the node assigns groups to its cores.

@@ -131,6 +131,9 @@ pub struct NodeOptions {
     /// Existing groups stay on their cores until the number of cores changes. Before you downgrade to a release without
     /// this setting, start the node once with `None`. Default: None.
     pub placement_cores: Option<u16>,
+    /// The CPUs to which the cores are pinned, in the order of the cores and with the numbers that `taskset` uses. The
+    /// list must have one CPU per core. If it is empty, [`NodeConfig::pin`] decides. Default: empty.
+    pub cpus: Vec<usize>,
     /// How the cores perform their I/O. `Auto` uses the driver in the environment variable `RAFTYARD_IO_DRIVER`. If
     /// that is not set, it prefers io_uring, and logs a warning if it has to fall back. With `IoUring`, the node fails
     /// to start instead. `Epoll` becomes `EpollBuffered` on a filesystem without direct I/O. Default: Auto.
@@ -172,6 +175,7 @@ impl Default for NodeOptions {
             external_listener: false,
             busy_poll: Duration::ZERO,
             placement_cores: None,
+            cpus: Vec::new(),
             io_driver: IoDriver::Auto,
             wal_dirs: Vec::new(),
             trace: None,

@@ -3,6 +3,7 @@
 //! Each type of settings has one table of [`Setting`]s, which the C library, the admin handler and the test of
 //! `docs/configuration.md` all use. This module has the parsers from which those tables are built.
 
+use super::node_settings::CPU_NUMBER_MAX;
 use crate::addresses::{self, HostPort};
 use crate::notation::{self, Unit, bare};
 use raftyard_storage::device::IoDriver;
@@ -101,6 +102,19 @@ pub(crate) fn listen_address(text: &str) -> Parsed<SocketAddr> {
         Ok(_) => format!("an IP address, a name that resolves, or :PORT for all interfaces ({error})"),
         Err(form) => form,
     })
+}
+
+/// Parses a list of CPUs in the form that `taskset` and the kernel use, such as `2-5,8`.
+pub(crate) fn cpus(text: &str) -> Parsed<Vec<usize>> {
+    let range = |entry: &str| {
+        let (first, last) = entry.split_once('-').unwrap_or((entry, entry));
+        let range = first.trim().parse().ok()?..=last.trim().parse().ok()?;
+        (!range.is_empty() && *range.end() <= CPU_NUMBER_MAX).then_some(range)
+    };
+
+    let ranges: Option<Vec<_>> = notation::entries(text).map(range).collect();
+    let ranges = ranges.ok_or_else(|| format!("a list of CPUs up to {CPU_NUMBER_MAX}, such as 2-5,8"))?;
+    Ok(ranges.into_iter().flatten().collect())
 }
 
 pub(crate) fn io_driver(text: &str) -> Parsed<IoDriver> {

@@ -1,5 +1,6 @@
 //! The startup of a node: it checks the host and the data directory, and then opens and starts the cores.
 
+pub(crate) mod core_count;
 pub(crate) mod error;
 mod io_driver;
 pub(crate) mod preflight;
@@ -19,7 +20,7 @@ use raftyard_runtime::cause::Cause;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{CoreConfig, Directory};
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, address_of_core};
+use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting};
 use raftyard_runtime::group::StateMachineFactory;
 use raftyard_storage::device::{IoDriver, UringDisk};
 use raftyard_storage::incarnations::Incarnations;
@@ -50,7 +51,8 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
     shutdown::wait_for_background_shutdowns();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
-    let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
+    let cpus =
+        if config.pin && options.cpus.is_empty() { preflight::cpus(config.cores)? } else { options.cpus.clone() };
     preflight::raise_descriptor_limit(config.cores, config.peers.len())?;
     let selection = Selection::for_host(options.io_driver, needs_executor(&*machines), config.cores)?;
 
@@ -86,7 +88,7 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
     };
     let mut starting = Vec::with_capacity(usize::from(config.cores));
     let logs = (store, found.is_some());
-    let lost = match open_cores(&mut starting, &settings, logs, &start, cpus.as_deref(), machines) {
+    let lost = match open_cores(&mut starting, &settings, logs, &start, &cpus, machines) {
         Ok(lost) => lost,
         Err(error) => {
             shutdown::abandon(starting, lock);
@@ -224,7 +226,7 @@ fn open_cores(
     settings: &NodeSettings,
     (store, initialised): (StoreId, bool),
     (boot, starts): &(u64, Incarnations),
-    cpus: Option<&[usize]>,
+    cpus: &[usize],
     machines: Arc<dyn StateMachineFactory>,
 ) -> Result<bool, OpenError> {
     let NodeSettings { config, options, .. } = settings;
@@ -241,9 +243,9 @@ fn open_cores(
             wal: volumes.wal_config(settings, WalId(number), initialised),
             volume: volumes.take_gauge(core),
             data_dir: config.data_dir.clone(),
-            listen: address_of_core(config.listen, core).expect("validated: every core has a port"),
+            listen: config.listen,
             resolver: Arc::clone(resolver),
-            pin: cpus.map(|cpus| cpus[usize::from(number)]),
+            pin: cpus.get(usize::from(number)).copied(),
             machines: Arc::clone(&machines),
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,

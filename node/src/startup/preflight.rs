@@ -168,12 +168,24 @@ fn raise_memlock_limit(cores: u16) -> Result<(), PreflightError> {
     let maximum = getrlimit(Resource::Memlock).maximum;
     // If a sandbox forbids this, the current limit may still be sufficient.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
-    let is_exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
-    let needed = MEMLOCK_BYTES_MIN.max(if is_exempt { 0 } else { u64::from(cores) * MEMLOCK_BYTES_PER_CORE });
+    let needed = MEMLOCK_BYTES_MIN.max(locked_bytes(cores));
     match getrlimit(Resource::Memlock).current {
         Some(limit) if limit < needed => Err(PreflightError::Memlock { limit, needed }),
         _ => Ok(()),
     }
+}
+
+/// The memory of the cores' rings that counts against the limit for locked memory.
+fn locked_bytes(cores: u16) -> u64 {
+    let is_exempt = capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
+    if is_exempt { 0 } else { u64::from(cores) * MEMLOCK_BYTES_PER_CORE }
+}
+
+/// Whether this many cores leave half of the hard limits of the process for its peers and for the application.
+pub(super) fn has_resources_for(cores: u16) -> bool {
+    let fits = |resource, needed: u64| getrlimit(resource).maximum.is_none_or(|limit| needed <= limit / 2);
+
+    fits(Resource::Nofile, descriptors_needed(cores, 0)) && fits(Resource::Memlock, locked_bytes(cores))
 }
 
 /// The number of file descriptors for a node whose cores each share groups with one core of each peer, not counting the
@@ -322,7 +334,7 @@ pub(crate) fn check_fsync(path: &Path, is_new: bool) -> io::Result<()> {
     Ok(())
 }
 
-fn has_manifest(data_dir: &Path) -> bool {
+pub(super) fn has_manifest(data_dir: &Path) -> bool {
     data_dir.join(FileName::Manifest.to_string()).exists()
 }
 

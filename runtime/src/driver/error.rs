@@ -9,14 +9,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const CONSECUTIVE_PORTS: &str =
-    "each core uses one consecutive replication port, so the ports of nodes on one host must be far enough apart";
-
 /// The reason why a core could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process uses the port.
-    #[error("{address} is in use by another process (check the setting `listen`); {CONSECUTIVE_PORTS}")]
+    #[error("{address} is in use by another process (check the setting `listen`)")]
     PortInUse {
         /// The address.
         address: SocketAddr,
@@ -29,16 +26,8 @@ pub enum StartError {
         /// The operating system's error.
         error: io::Error,
     },
-    /// The core has bound its port, but can't listen on it.
-    #[error("core {} can't listen on its port: {error}; {CONSECUTIVE_PORTS}", core.0)]
-    Listen {
-        /// The core.
-        core: CoreId,
-        /// The operating system's error.
-        error: io::Error,
-    },
     /// The core's thread cannot be pinned to its CPU.
-    #[error("core {} can't be pinned to CPU {cpu}", core.0)]
+    #[error("core {} can't be pinned to CPU {cpu}; list only CPUs that this process may use in the setting `cpus`", core.0)]
     Pin {
         /// The core.
         core: CoreId,
@@ -85,8 +74,7 @@ impl StartError {
     pub fn root_cause(&self) -> Cause {
         match self {
             Self::PortInUse { .. } => Cause::InUse,
-            Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
-            Self::Bind { .. } | Self::Listen { .. } | Self::Pin { .. } => Cause::Host,
+            Self::Bind { .. } | Self::Pin { .. } => Cause::Host,
             Self::Thread(_) | Self::Notifier(_) | Self::Executor(_) => Cause::Host,
             Self::Ring(error) => io_cause(error, Cause::Host),
             Self::Wal(WalError::Config(_)) => Cause::InvalidSettings,

@@ -2,13 +2,15 @@
 //! connection is dialled or accepted until its `LinkDown`.
 
 use super::addresses::Addresses;
+use super::listener::Listener;
 use super::outgoing::{Outgoing, SHARED_BYTES_MIN};
 use super::ring::ConnectionIndex;
 use super::state::Driver;
-use super::{clock, socket};
+use super::{FIRST_CORE, clock, socket};
 use crate::core::Core;
 use crate::core::port::{CoreId, Input, LinkId};
 use crate::log_throttle::LogThrottle;
+use crate::request::Request;
 use crate::wire::HEADER_BYTES;
 use raftyard_raft::{Instant, NodeId};
 use rustc_hash::FxHashMap;
@@ -100,32 +102,62 @@ impl Links {
 
 /// The pause after a failed accept. Errors such as too many open files would repeat at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// Maximum number of connections accepted per turn, so that a flood of connections cannot delay other work for long.
-const ACCEPTED_MAX: usize = 32;
 
 impl Driver {
-    /// Accepts pending connections, and then polls the listener again.
+    /// Takes the new connections, and then polls the listener again.
     pub(super) fn accept(&mut self) -> io::Result<()> {
+        let now = clock::now();
+
         while let Some(connection) = self.handed_over.pop() {
-            match socket::ready(&connection) {
-                Ok(()) => self.take_accepted(connection),
-                Err(error) => self.warn_once(&format!("a connection from the application can't be used: {error}")),
+            if let Err(error) = self.take_handed_over(now, connection) {
+                self.warn_once(&format!("a connection can't be used: {error}"));
             }
         }
 
-        for _ in 0..ACCEPTED_MAX {
-            let Some(listener) = &self.listener else { break };
-            match socket::accept(listener) {
-                Ok(Some(socket)) => self.take_accepted(socket),
-                Ok(None) => break,
-                Err(error) => {
-                    self.warn_once(&format!("accepting a connection failed: {error}"));
-                    self.accept_again = Some(clock::now().after(ACCEPT_PAUSE));
-                    return Ok(());
-                }
+        let Some(listener) = &mut self.listener else { return Ok(()) };
+        let result = listener.handle_readiness(now);
+        listener.close_expired(now);
+        self.accept_again = listener.next_deadline();
+
+        while let Some((core, connection)) = self.listener.as_mut().and_then(Listener::poll_connection) {
+            if core == self.id {
+                self.take_accepted(connection);
+            } else {
+                // If that core has stopped, the connection is closed.
+                drop(self.cores.mailbox(core).post(Request::Accept(connection)));
             }
         }
+
+        if let Err(error) = result {
+            self.warn_once(&format!("accepting a connection failed: {error}"));
+            self.accept_again = Some(now.after(ACCEPT_PAUSE));
+            return Ok(());
+        }
         self.ring.poll_listener()
+    }
+
+    fn take_handed_over(&mut self, now: Instant, connection: OwnedFd) -> io::Result<()> {
+        socket::ready(&connection)?;
+
+        match &mut self.listener {
+            Some(listener) => listener.handle_connection(now, connection)?,
+            None => self.take_accepted(connection),
+        }
+        Ok(())
+    }
+
+    /// Keeps one port per core open while a peer runs the previous release.
+    pub(super) fn review_ports(&mut self) {
+        let Some(listener) = self.listener.as_mut().filter(|listener| listener.may_need_core_ports()) else { return };
+
+        if !self.core.has_peer_with_core_ports() {
+            listener.close_core_ports();
+        } else if let Err(error) = listener.open_core_ports() {
+            self.warn_once(&format!(
+                "a peer runs release 0.1.5, which needs one consecutive port per core, but this node can't listen at \
+                 {error}; free that port, set `cores` to 1, or upgrade the peer"
+            ));
+        }
     }
 
     /// Logs a warning, unless the same warning was logged recently.
@@ -155,7 +187,10 @@ impl Driver {
 
     /// Dials a core of another node.
     pub(super) fn dial(&mut self, link: LinkId, node: NodeId, core: CoreId) {
-        let (now, addresses) = (clock::now(), self.resolver.addresses(node, core));
+        let now = clock::now();
+        let port_core = if self.core.has_core_ports(node) { core } else { FIRST_CORE };
+        let addresses = self.resolver.addresses(node, port_core);
+
         let connect = |address| {
             let socket = socket::connect(address).inspect(|socket| {
                 if self.core.carries_bulk_data(link) {
@@ -165,7 +200,7 @@ impl Driver {
             let begun = socket.and_then(|socket| self.ring.connect(socket));
             begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "connecting failed: {error}")).ok()
         };
-        let Some(index) = self.links.addresses.dial((node, core), addresses, connect) else {
+        let Some(index) = self.links.addresses.dial((node, port_core), addresses, connect) else {
             self.links.links.insert(link, Link::Failed);
             return self.links.failed.push(link);
         };
@@ -173,7 +208,7 @@ impl Driver {
         self.links.dialling.push_back((now.after(self.connect_timeout), link));
         #[cfg(feature = "tls")]
         if let Some(tls) = &mut self.tls {
-            tls.handle_dialled(index, node);
+            tls.handle_dialled(index, node, core);
         }
     }
 

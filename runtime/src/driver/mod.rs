@@ -14,6 +14,7 @@ mod error;
 pub(crate) mod fibers;
 mod incoming;
 mod link;
+mod listener;
 #[cfg(feature = "executor")]
 pub(crate) mod local;
 pub mod memory;
@@ -57,10 +58,16 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+/// The core that owns the node's port.
+const FIRST_CORE: CoreId = CoreId(0);
+
 /// Looks up the network addresses of other nodes.
 pub trait Resolver: Send + Sync {
     /// Returns the address at which a core of another node listens, if known. This is called on a core's thread, so it
     /// must not block.
+    ///
+    /// All cores of a node are reachable at the address of its core 0. The node asks for another core only if the peer
+    /// runs release 0.1.5.
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr>;
 
     /// Returns all addresses at which the core may listen, such as all addresses of a DNS name. The order must be
@@ -77,15 +84,15 @@ impl std::fmt::Debug for dyn Resolver {
     }
 }
 
-/// Maps each node to the address of its core 0. Core `n` listens on that port plus `n`.
+/// Maps each node to the address at which it listens.
 impl Resolver for BTreeMap<NodeId, SocketAddr> {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
         address_of_core(*self.get(&node)?, core)
     }
 }
 
-/// Returns the address of a core. `first` is the address of the first core on the same node. Returns `None` if the port
-/// number would overflow.
+/// Returns the address of a core in release 0.1.5, which has one consecutive port per core. `first` is the node's
+/// address. Returns `None` if the port number would overflow.
 #[must_use]
 pub fn address_of_core(first: SocketAddr, core: CoreId) -> Option<SocketAddr> {
     let port = first.port().checked_add(core.0)?;
@@ -102,7 +109,7 @@ pub struct CoreStart {
     pub volume: Option<VolumeGauge>,
     /// The node's data directory.
     pub data_dir: PathBuf,
-    /// The address at which this core listens for peers. With port 0 the system chooses the port.
+    /// The address at which the node listens for peers. With port 0 the system chooses the port.
     pub listen: SocketAddr,
     /// Finds the addresses of peers.
     pub resolver: Arc<dyn Resolver>,
@@ -120,7 +127,7 @@ pub struct CoreStart {
     pub engine_open_timeout: Option<Duration>,
     /// How long the core keeps polling after its last input before it sleeps. Zero disables busy-polling.
     pub busy_poll: Duration,
-    /// Whether the core binds no port, and gets its connections through [`Accept`](crate::request::Request::Accept).
+    /// Whether the node binds no port, and gets its connections through [`Accept`](crate::request::Request::Accept).
     pub external_listener: bool,
     /// The core's I/O driver. `Auto` falls back only if the core cannot create its ring.
     pub io_driver: IoDriver,
@@ -146,7 +153,7 @@ pub struct CoreStarting {
 pub struct CoreRunning {
     /// Accepts requests from any thread.
     pub mailbox: Arc<Mailbox>,
-    /// The address at which the core listens.
+    /// The address at which the node listens. Only the first core knows a port that the system has chosen.
     pub address: SocketAddr,
     /// The driver that the core uses, or `None` if the core runs in memory.
     pub io_driver: Option<IoDriver>,

@@ -70,6 +70,7 @@ pub(super) struct Ring {
     notifier: OwnedFd,
     counter: Box<[u8; 8]>,
     listener: Option<OwnedFd>,
+    is_polling_listener: bool,
     /// Invariant: a row is reused only when none of its operations is in flight.
     connections: Vec<Option<Box<Connection>>>,
     /// The number of operations whose completions have not been handled, not counting disk operations.
@@ -109,6 +110,7 @@ impl Ring {
             notifier,
             counter: Box::new([0; 8]),
             listener: None,
+            is_polling_listener: false,
             connections: Vec::new(),
             in_flight: 0,
             notifies: false,
@@ -124,7 +126,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Reports connections that wait on a listening socket, as [`Event::Accept`].
+    /// Reports that the descriptor of a listener is readable, as [`Event::Accept`].
     pub(super) fn listen(&mut self, listener: OwnedFd) -> io::Result<()> {
         self.listener = Some(listener);
         self.poll_listener()
@@ -339,6 +341,7 @@ impl Ring {
                     self.read_notifier()
                 }
                 LISTENER => {
+                    self.is_polling_listener = false;
                     each(Event::Accept);
                     Ok(())
                 }
@@ -445,7 +448,9 @@ impl Ring {
 
     /// Polls the listener for the next connection. The poll completes immediately if a connection is already pending.
     pub(super) fn poll_listener(&mut self) -> io::Result<()> {
-        let Some(listener) = &self.listener else { return Ok(()) };
+        let Some(listener) = self.listener.as_ref().filter(|_| !self.is_polling_listener) else { return Ok(()) };
+
+        self.is_polling_listener = true;
         self.push(listener.as_raw_fd(), SocketCall::Readable, LISTENER)
     }
 

@@ -2,6 +2,7 @@
 
 use super::batching::Batching;
 use super::link::Links;
+use super::listener::Listener;
 use super::pace::Pace;
 use super::polling::Polling;
 use super::ring::Ring;
@@ -30,9 +31,10 @@ pub(super) struct Driver {
     pub(super) core: Core,
     /// The ring that the core sleeps on, which also executes the operations of its log's device.
     pub(super) ring: Ring,
-    /// Measures the volume of the log, and the time from which the next measurement is due.
+    /// Measures the volume of the log.
     pub(super) volume: Option<VolumeGauge>,
-    pub(super) measure_at: Instant,
+    /// The time from which the next review of the volume and the ports is due.
+    pub(super) review_at: Instant,
     /// Requests from other threads.
     pub(super) mailbox: Arc<Mailbox>,
     /// All cores of the node.
@@ -42,9 +44,9 @@ pub(super) struct Driver {
     /// The TLS state of the connections.
     #[cfg(feature = "tls")]
     pub(super) tls: Option<Box<super::tls::Tls>>,
-    /// The listening socket, or `None` once the core is stopping.
-    pub(super) listener: Option<OwnedFd>,
-    /// The connections that the application has passed to the core in this turn.
+    /// Only the first core has the listener.
+    pub(super) listener: Option<Listener>,
+    /// The connections that the application or the first core has passed to this core in this turn.
     pub(super) handed_over: Vec<OwnedFd>,
     /// Finds the addresses of peers.
     pub(super) resolver: Arc<dyn Resolver>,
@@ -52,7 +54,7 @@ pub(super) struct Driver {
     pub(super) machines: Arc<dyn StateMachineFactory>,
     /// How long connecting to a peer may take.
     pub(super) connect_timeout: Duration,
-    /// When to accept again, after accepting has failed.
+    /// When to accept again, even if the listener has reported nothing.
     pub(super) accept_again: Option<Instant>,
     /// Requests taken in this turn; empty between turns.
     pub(super) requests: VecDeque<Request>,

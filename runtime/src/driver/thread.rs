@@ -2,6 +2,7 @@
 
 use super::batching::Batching;
 use super::link::Links;
+use super::listener::Listener;
 use super::notifier::Notifier;
 use super::opening::Opening;
 use super::pace::Pace;
@@ -13,7 +14,7 @@ use super::tasks;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
 use super::yielding::Yielding;
-use super::{CoreLost, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
+use super::{CoreLost, CoreStart, FIRST_CORE, Ready, Stage, StartError, StartupCommand, clock, socket};
 use crate::core::{Core, CoreConfig};
 use crate::cores::Cores;
 use crate::engine::ApplyThreads;
@@ -147,7 +148,8 @@ fn read(start: CoreStart) -> Result<Read, StartError> {
         UringDisk::open_with(start.data_dir.clone(), RING_ENTRIES, start.io_driver).map_err(StartError::Ring)?;
     pin(start.config.core, start.pin)?;
     let address = start.listen;
-    let socket = (!start.external_listener).then(|| socket::bind_with_retry(address, PORT_PATIENCE));
+    let has_port = start.config.core == FIRST_CORE && !start.external_listener;
+    let socket = has_port.then(|| socket::bind_with_retry(address, PORT_PATIENCE));
     let socket = socket.transpose().map_err(|error| StartError::listen(address, error))?;
     let notifier = Notifier::new().map_err(StartError::Notifier)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
@@ -221,25 +223,26 @@ fn serve(
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
 ) -> Result<(), CoreLost> {
     let Opened { core, socket, mailbox, mut ring, start, .. } = opened;
-    let listening = socket.map_or(Ok((None, start.address)), |socket| {
-        let address = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::InvalidInput)?;
-        let listener = socket::listen(socket)?;
-        ring.listen(listener.try_clone()?)?;
-        io::Result::Ok((Some(listener), address))
+    let listening = (start.id == FIRST_CORE).then(|| {
+        let listener = Listener::new(socket, cores.count())?;
+        ring.listen(listener.readiness()?)?;
+        io::Result::Ok(listener)
     });
-    let (listener, address) = match listening {
-        Ok(listening) => listening,
+    let listener = match listening.transpose() {
+        Ok(listener) => listener,
         Err(error) => {
-            drop(report.send(Err(StartError::Listen { core: start.id, error })));
+            drop(report.send(Err(StartError::listen(start.address, error))));
             return Ok(());
         }
     };
+
+    let address = listener.as_ref().and_then(Listener::address).unwrap_or(start.address);
     let mut driver = Driver {
         id: start.id,
         core,
         ring,
         volume: start.volume,
-        measure_at: clock::now(),
+        review_at: clock::now(),
         mailbox: Arc::clone(&mailbox),
         cores,
         links: Links::default(),
@@ -291,7 +294,7 @@ impl Driver {
     /// Core 0 receives the application's calls. A task on any core may wait for the next call, and its core waits for that task.
     pub(super) fn close_queues(&self) {
         self.mailbox.close();
-        if self.id.0 == 0 {
+        if self.id == FIRST_CORE {
             self.cores.inbox().close();
         }
     }

@@ -39,8 +39,8 @@ pub(super) const SHUTDOWN_MAX: Duration = Duration::from_secs(10);
 /// Maximum time to sleep, so that the core notices a clock jump.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-/// Minimum time between two measurements of the log's volume. The core never wakes up for a measurement.
-const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum time between two reviews of the log's volume and of the ports. The core never wakes up for a review.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The time between two turns.
 #[derive(Clone, Copy, Debug)]
@@ -119,8 +119,8 @@ impl Driver {
     /// Runs one turn, and returns how long the core may pause after it.
     pub(super) fn turn(&mut self) -> io::Result<Pause> {
         let now = clock::now();
-        if self.measure_at <= now {
-            self.measure_volume(now);
+        if self.review_at <= now {
+            self.review(now);
         }
         self.gather(now);
         let defers_write = self.end_turn(now);
@@ -148,8 +148,10 @@ impl Driver {
     }
 
     #[cold]
-    fn measure_volume(&mut self, now: Instant) {
-        self.measure_at = now.after(MEASURE_INTERVAL);
+    fn review(&mut self, now: Instant) {
+        self.review_at = now.after(REVIEW_INTERVAL);
+        self.review_ports();
+
         if let Some(gauge) = &self.volume {
             self.core.handle(now, Input::Volume(gauge.measure()));
         }
@@ -211,7 +213,7 @@ impl Driver {
             match request {
                 Request::Propose { .. } | Request::ProposeUntil { .. } => self.batching.handle_proposal(),
                 Request::Shutdown { .. } => self.stop_by = Some(now.after(SHUTDOWN_MAX)),
-                Request::Accept(connection) if self.listener.is_none() => {
+                Request::Accept(connection) => {
                     self.handed_over.push(connection);
                     self.accept_again = Some(now);
                     continue;

@@ -36,9 +36,8 @@ pub(super) fn warnings(options: &Options, nodes: &Nodes, admin: Option<SocketAdd
     let requires_tls = options.tls_dir.is_some() && options.tls_peers == TlsMode::Require;
     if is_secured && !requires_tls && !is_remote(replication) {
         warnings.push(format!(
-            "the replication port {} accepts connections without a certificate, and passwords do not protect it: any \
-             user of this host can read and change all data; set tls_dir, and set tls_peers to require",
-            per_core(replication, options.node.cores)
+            "the replication port {replication} accepts connections without a certificate, and passwords do not protect \
+             it: any user of this host can read and change all data; set tls_dir, and set tls_peers to require"
         ));
     }
     let open_beacon = nodes.beacon_listen.filter(|_| nodes.beacon_tls.is_none());

@@ -2,6 +2,7 @@
 //! the target core. A blocked relay holds the bytes that it has read, and forwards them when it is unblocked. Handshake replies
 //! travel back over the dialling connection and are never blocked.
 
+use raftyard_runtime::wire::{Frame, Hello};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
@@ -28,24 +29,20 @@ struct Gate {
 pub(crate) struct Relays(Vec<Relay>);
 
 impl Relays {
-    /// Adds relays from one node to each core of another node. The cores use consecutive ports starting at `target`, and the
-    /// relays use consecutive ports starting at `listen`.
+    /// Adds relays from one node to each core of another node. The relays share the port `listen`.
     pub(crate) fn add(&mut self, (from, to): (usize, usize), cores: u16, listen: SocketAddr, target: SocketAddr) {
-        for core in 0..cores {
-            let gate = Arc::new(Gate::default());
-            let on_core = |address: SocketAddr| SocketAddr::new(address.ip(), address.port() + core);
-            let listener = TcpListener::bind(on_core(listen)).expect("a port that was free just now");
-            let (inner, target) = (Arc::clone(&gate), on_core(target));
-            std::thread::spawn(move || {
-                for dialler in listener.incoming() {
-                    // If the target refuses the connection, approximate that by closing the accepted connection immediately.
-                    if let (Ok(dialler), Ok(listener)) = (dialler, TcpStream::connect(target)) {
-                        connect(&dialler, &listener, &inner);
-                    }
+        let gates: Vec<Arc<Gate>> = (0..cores).map(|_| Arc::default()).collect();
+        self.0.extend((0..).zip(&gates).map(|(core, gate)| Relay { from, to, core, gate: Arc::clone(gate) }));
+
+        let listener = TcpListener::bind(listen).expect("a port that was free just now");
+        std::thread::spawn(move || {
+            for dialler in listener.incoming().flatten() {
+                // If the target refuses the connection, approximate that by closing the accepted connection.
+                if let (Some(core), Ok(listener)) = (dialled_core(&dialler), TcpStream::connect(target)) {
+                    connect(&dialler, &listener, &gates[usize::from(core)]);
                 }
-            });
-            self.0.push(Relay { from, to, core, gate });
-        }
+            }
+        });
     }
 
     /// Blocks the relays for which `which(from, to, core)` is true, and unblocks all others.
@@ -62,6 +59,15 @@ impl Gate {
         let blocked = self.blocked.lock().expect("the lock is not poisoned");
         drop(self.changed.wait_while(blocked, |blocked| *blocked).expect("the lock is not poisoned"));
     }
+}
+
+/// Peeks at the hello, which arrives in one piece over loopback.
+fn dialled_core(dialler: &TcpStream) -> Option<u16> {
+    let mut bytes = [0; 512];
+    let length = dialler.peek(&mut bytes).ok()?;
+
+    let (frame, _) = Frame::parse(&bytes[..length], length).ok()??;
+    Some(Hello::read(frame.body).ok()?.to_core.0)
 }
 
 /// Forwards bytes in both directions until either side closes.

@@ -1,6 +1,7 @@
 //! The threads on which engines and stores run.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+use crate::support::echo::Echo;
 use raftyard::entries::LogPosition;
 use raftyard::machine::{ApplyThreads, Engine};
 use raftyard::store::{GroupBatch, Offer, Snapshot, Store};
@@ -37,6 +38,27 @@ fn an_engine_can_use_all_cpus_after_a_restart_of_a_pinned_node() {
         }
         assert_eq!(opened.recv_timeout(TIMEOUT).unwrap().count(), all.count(), "restart: {is_restart}");
         node.shutdown().unwrap();
+    }
+}
+
+#[test]
+fn the_cores_are_pinned_to_the_named_cpus_in_their_order() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let cpus: Vec<usize> = raftyard_runtime::driver::cpus().into_iter().rev().take(2).collect();
+
+    // A state machine opens on its core's thread.
+    let (sender, opened) = mpsc::channel();
+    let open = move |_| {
+        sender.send(raftyard_runtime::driver::cpus()).unwrap();
+        Echo::default()
+    };
+    let builder = Node::builder(NodeId(1), directory.path()).cpus(cpus.clone()).segment_bytes(1 << 20);
+    let node = builder.open(open).unwrap();
+    assert_eq!(usize::from(node.cores()), cpus.len());
+
+    for group in (1..=8).map(GroupId) {
+        node.create_group(TestCluster::new(1).group_of_all(group)).wait().unwrap();
+        assert_eq!(opened.recv_timeout(TIMEOUT).unwrap(), [cpus[usize::from(node.core_of(group).0)]]);
     }
 }
 

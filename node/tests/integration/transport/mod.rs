@@ -1,5 +1,6 @@
 //! Connections between nodes.
 
 mod peers;
+mod ports;
 #[cfg(feature = "tls")]
 mod tls;

@@ -1,6 +1,7 @@
 //! TLS between nodes: which peers are accepted, and how much a rejected caller can see.
 #![allow(deprecated, reason = "the only provider in this build is the one that the node uses")]
 
+use super::ports::{commit_on_all_cores, neighbours};
 use crate::support::echo::{echo_cluster, group_on, propose};
 use raftyard::cores::CoreId;
 use raftyard::errors::Cause;
@@ -126,6 +127,17 @@ fn dial_as(node: &Node, trusted: &Authority, protocols: &[Vec<u8>], identity: Op
     let mut stream = StreamOwned::new(ClientConnection::new(config.into(), name).expect("a client"), connect(node));
     let result = stream.write_all(&hello()).and_then(|()| read_kind(&mut stream));
     (stream.conn.peer_certificates().is_some(), result.ok())
+}
+
+#[test]
+fn all_cores_are_reachable_through_one_port() {
+    let mut cluster = neighbours();
+    let authority = Authority::new();
+
+    for node in [1, 2] {
+        cluster.options_mut(node).tls = Some(authority.tls(node));
+    }
+    commit_on_all_cores(&cluster.started());
 }
 
 #[test]

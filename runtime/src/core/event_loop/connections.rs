@@ -48,6 +48,7 @@ impl Core {
         self.host.links.last_welcomed = Some(link);
         self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
+        self.host.links.note_version(node, introduction.speaks);
         self.host.links.watch_silence(link, introduction.speaks);
 
         let layout = self.host.links.read_layout(welcome.cores, payload);
@@ -207,6 +208,7 @@ impl Core {
         };
 
         self.host.links.peers.entry(node).and_modify(|peer| peer.boot = hello.boot);
+        self.host.links.note_version(node, introduction.speaks);
 
         // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings
         // with that run.

@@ -46,7 +46,7 @@ use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
 use crate::wire::{PartialFrame, Purpose, SharedEntries};
-use raftyard_raft::{Configuration, GroupId, Instant, Raft, RestoreError};
+use raftyard_raft::{Configuration, GroupId, Instant, NodeId, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Share, Wal, WalError};
 use std::sync::Arc;
 
@@ -406,6 +406,18 @@ impl Core {
     #[must_use]
     pub fn has_keepalives(&self, link: LinkId) -> bool {
         self.host.links.has_keepalives(link)
+    }
+
+    /// Returns whether each core of a peer must be dialled on its own port, as in the previous release.
+    #[must_use]
+    pub fn has_core_ports(&self, node: NodeId) -> bool {
+        self.host.links.has_core_ports(node)
+    }
+
+    /// Returns whether any peer dials each core of this node on its own port.
+    #[must_use]
+    pub fn has_peer_with_core_ports(&self) -> bool {
+        self.host.links.has_peer_with_core_ports()
     }
 
     /// Returns whether the core handles the frames of an accepted connection, for tests that depend on what it has

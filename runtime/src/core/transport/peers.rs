@@ -15,6 +15,8 @@ use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// The number of election timeouts between two sweeps for nodes to forget.
 const SWEEP_TIMEOUTS: u32 = 5;
+/// The first wire version in which all cores of a node share its port.
+const ONE_PORT_VERSION: u8 = 12;
 
 /// This core's knowledge of another node.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,9 +37,24 @@ pub(in crate::core) struct Peer {
     pub(in crate::core) mark: LogMark,
     /// Whether the peer has accepted this process. If so, it knows no other data directory or later incarnation of this node.
     pub(super) has_welcomed: bool,
+    /// Whether the peer runs the previous release, whose cores listen and dial on separate ports.
+    pub(super) has_core_ports: bool,
 }
 
 impl Links {
+    /// Notes the wire version of the process that runs at a peer's address.
+    pub(in crate::core) fn note_version(&mut self, node: NodeId, version: u8) {
+        self.peers.entry(node).and_modify(|peer| peer.has_core_ports = version < ONE_PORT_VERSION);
+    }
+
+    pub(in crate::core) fn has_core_ports(&self, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.has_core_ports)
+    }
+
+    pub(in crate::core) fn has_peer_with_core_ports(&self) -> bool {
+        self.peers.values().any(|peer| peer.has_core_ports)
+    }
+
     /// Whether a node is a peer, or could be added as one.
     pub(in crate::core) fn can_reach(&self, cx: &Context, node: NodeId) -> bool {
         let can_add = cx.phase == Phase::Running && node != cx.config.node && !self.retired.contains(node);

@@ -4,8 +4,8 @@
 //! that connection and its reverse, every core learns the peer's identity and log mark, even before they
 //! share a group. Any other core is dialled when there is something to send to it, or when it has dialled this core.
 //!
-//! The counterpart depends on the peer's number of cores, and only the port of the first core is certain to belong to
-//! the peer. A core therefore starts with a *probe*: a connection to the first core that ends with its handshake.
+//! The counterpart depends on the peer's number of cores, and only the first core is certain to exist. A core
+//! therefore starts with a *probe*: a connection to the first core that ends with its handshake.
 
 use super::{Links, OutLink, Traffic};
 use crate::core::group::ReplicaTable;

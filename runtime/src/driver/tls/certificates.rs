@@ -1,18 +1,23 @@
 //! A node's certificates. A certificate authenticates the node whose [name](NodeTls::name) it contains.
 
+use crate::core::port::CoreId;
+use crate::driver::FIRST_CORE;
 use crate::sync::lock;
 use raftyard_raft::NodeId;
 use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::server::{Acceptor, ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::{fmt, io};
 use xxhash_rust::xxh3::xxh3_128;
+
+/// A client offers this ALPN protocol with the number of the core that it dials, because its `Hello` is encrypted.
+const CORE_PROTOCOL: &str = "raftyard/core/";
 
 /// Whether a node uses and requires TLS on connections with its peers.
 ///
@@ -106,9 +111,12 @@ impl NodeTls {
         Ok(())
     }
 
-    pub(super) fn dial(&self, cluster: u64, node: NodeId) -> Result<Connection, rustls::Error> {
+    pub(super) fn dial(&self, cluster: u64, node: NodeId, core: CoreId) -> Result<Connection, rustls::Error> {
         let config = Arc::clone(&self.locked().configs.client);
-        ClientConnection::new(config, server_name(cluster, node)).map(Connection::Client)
+
+        let mut protocols = config.alpn_protocols.clone();
+        protocols.push(format!("{CORE_PROTOCOL}{}", core.0).into());
+        ClientConnection::new_with_alpn(config, server_name(cluster, node), protocols).map(Connection::Client)
     }
 
     pub(super) fn accept(&self) -> Result<Connection, rustls::Error> {
@@ -125,6 +133,19 @@ impl fmt::Debug for NodeTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NodeTls").field("mode", &self.mode).finish_non_exhaustive()
     }
+}
+
+/// Returns the core that a TLS client's hello names, or `None` if that hello is incomplete.
+pub(in crate::driver) fn dialled_core(mut bytes: &[u8]) -> Option<CoreId> {
+    let mut acceptor = Acceptor::default();
+    while acceptor.read_tls(&mut bytes).is_ok_and(|length| length > 0) {}
+
+    let Ok(accepted) = acceptor.accept() else { return Some(FIRST_CORE) };
+    let accepted = accepted?;
+
+    let parse = |protocol| str::from_utf8(protocol).ok()?.strip_prefix(CORE_PROTOCOL)?.parse().ok();
+    let core = accepted.client_hello().alpn().and_then(|mut protocols| protocols.find_map(parse));
+    Some(core.map_or(FIRST_CORE, CoreId))
 }
 
 /// Whether a certificate contains a node's name. This does not check who signed it.

@@ -5,11 +5,12 @@ mod certificates;
 mod stream;
 mod unauthenticated;
 
+pub(super) use certificates::dialled_core;
 pub use certificates::{NodeTls, TlsMode};
 
 use super::clock;
 use super::ring::{ConnectionIndex, Ring};
-use crate::core::port::{Input, LinkId};
+use crate::core::port::{CoreId, Input, LinkId};
 use crate::log_throttle::LogThrottle;
 use raftyard_raft::NodeId;
 use rustc_hash::FxHashMap;
@@ -19,7 +20,7 @@ use stream::{StreamError, TlsStream};
 use unauthenticated::UnauthenticatedConnections;
 
 /// The first byte that a TLS client sends. No frame starts with this byte.
-const HANDSHAKE_RECORD: u8 = 22;
+pub(super) const HANDSHAKE_RECORD: u8 = 22;
 
 /// The TLS connections of a core.
 pub(super) struct Tls {
@@ -75,13 +76,13 @@ impl Tls {
         self.connections.contains_key(&index)
     }
 
-    pub(super) fn handle_dialled(&mut self, index: ConnectionIndex, node: NodeId) {
+    pub(super) fn handle_dialled(&mut self, index: ConnectionIndex, node: NodeId, core: CoreId) {
         if self.certificates.mode() == TlsMode::Allow {
             return;
         }
         let connection = Connection { peer: Peer::Dialled(node), stream: None, failed: false };
         let connection = self.connections.entry(index).insert_entry(connection).into_mut();
-        match self.certificates.dial(self.cluster, node) {
+        match self.certificates.dial(self.cluster, node, core) {
             Ok(begun) => connection.stream = Some(Box::new(TlsStream::new(begun))),
             Err(error) => self.fail(index, &error.into()),
         }

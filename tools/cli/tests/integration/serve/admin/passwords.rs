@@ -106,7 +106,7 @@ fn settings_that_have_no_effect_are_named_in_warnings() {
 #[test]
 fn a_node_with_a_password_names_the_ports_that_the_password_does_not_protect() {
     let node = start(&[], "password = 'secret'\ncores = 2");
-    node.wait_for_log(&format!("the replication port 127.0.0.1:{}-{} accepts", node.replication, node.replication + 1));
+    node.wait_for_log(&format!("the replication port 127.0.0.1:{} accepts", node.replication));
     node.wait_for_log(&format!("the admin port {} has no authentication: any user of this host", node.admin));
 }
 
