@@ -3,8 +3,10 @@
 import os
 import platform
 import re
+import shutil
 import subprocess
 import time
+import tomllib
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -52,9 +54,12 @@ def build() -> None:
     if subprocess.run(command, cwd=REPOSITORY, check=False).returncode:
         raise RunError("the build failed")
 
+    # The subject `stores` rebuilds the example with other settings, so keep a copy of this build.
+    shutil.copy(install.build_store_bench(TARGET), TARGET / "release")
+
 
 def origin(host: Host) -> Origin:
-    return Origin(_describe_build(host), _describe_hardware(host.scratch), time.strftime("%Y-%m-%d"))
+    return Origin(_describe_build(), _describe_hardware(host.scratch), time.strftime("%Y-%m-%d"))
 
 
 def cpu_ticks() -> tuple[int, int]:
@@ -63,7 +68,7 @@ def cpu_ticks() -> tuple[int, int]:
     return ticks[7], sum(ticks)
 
 
-def _describe_build(host: Host) -> str:
+def _describe_build() -> str:
     def git(*arguments: str) -> str:
         return run(["git", *arguments], REPOSITORY, os.environ).strip()
 
@@ -71,7 +76,8 @@ def _describe_build(host: Host) -> str:
     if git("status", "--porcelain", "--untracked-files=no", "--", ".", *(f":!{path}" for path in OUTPUTS)):
         details.append("uncommitted changes")
     details += sorted(f"`{name}={value}`" for name, value in os.environ.items() if "CARGO_PROFILE_RELEASE" in name)
-    return f"Raftyard {host.run('raftyard', '--version').split()[1]} ({', '.join(details)})"
+    version = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    return f"Raftyard {version} ({', '.join(details)})"
 
 
 def _describe_hardware(directory: Path) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from runner.processes import RunError
 
-from . import bench, bindings, comparison, programs, reads, stores
+from . import bench, bindings, comparison, programs, reads, records, stores
 from .host import REPOSITORY, Step
 from .markdown import replace_regions
 from .results import Origin, Results
@@ -31,6 +31,7 @@ class Subject:
 SUBJECTS = {
     "paths": Subject(bench.path_steps, bench.path_table),
     "drivers": Subject(bench.driver_steps, bench.driver_table),
+    "records": Subject(records.steps, records.full_table),
     "rivals": Subject(comparison.steps, comparison.full_table),
     "reads": Subject(reads.steps, reads.full_table),
     "mixes": Subject(bench.mix_steps, bench.mix_table),
@@ -60,9 +61,8 @@ def render() -> dict[Path, str]:
     regions = {name: f"{SUBJECTS[name].table(each)}\n\n{_caption(each, usual)}" for name, each in stored.items()}
     files = {PAGE: _replace(PAGE, {**regions, "origin": _method(list(stored.values()), usual)})}
     if rivals := stored.get("rivals"):
-        files[README] = _replace(
-            README, {"headline": comparison.headline(rivals, stored.get("mixes"), stored.get("reads"))}
-        )
+        headline = comparison.headline(rivals, stored.get("records"), stored.get("mixes"), stored.get("reads"))
+        files[README] = _replace(README, {"headline": headline})
         if chart := comparison.draw_chart(rivals):
             files[CHART] = chart
     return files

@@ -1,4 +1,4 @@
-// Three dragonboat nodes in this process, linked by TCP on loopback.
+// Three dragonboat nodes in this process, linked by TCP on loopback. With --records, each node has a Pebble database.
 package main
 
 import (
@@ -6,8 +6,10 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"path/filepath"
 	"sync/atomic"
 
+	"github.com/cockroachdb/pebble"
 	"github.com/lni/dragonboat/v4"
 	"github.com/lni/dragonboat/v4/client"
 	"github.com/lni/dragonboat/v4/config"
@@ -24,12 +26,15 @@ const tanGroupsMax = 48
 var (
 	useTan      = flag.Bool("tan", false, "use the tan log in place of Pebble")
 	workers     = flag.Uint64("workers", 1, "step workers, apply workers and Pebble instances of each node")
-	memtableMiB = flag.Uint64("memtable-mib", 4, "size of Pebble's write buffer")
+	memtableMiB = flag.Uint64("memtable-mib", 4, "size of the write buffer of the log's Pebble")
+	cacheMiB    = flag.Int64("cache-mib", 64, "size of each node's cache for --records")
 	tickMs      = flag.Uint64("tick-ms", 500, "time between two heartbeats of a group")
 )
 
 type cluster struct {
-	hosts  [load.Nodes]*dragonboat.NodeHost
+	hosts [load.Nodes]*dragonboat.NodeHost
+	// stores are nil without --records.
+	stores [load.Nodes]*pebble.DB
 	groups []group
 }
 
@@ -59,6 +64,11 @@ func start(options load.Options) (load.Cluster, error) {
 		members[uint64(node+1)] = address
 		if c.hosts[node], err = dragonboat.NewNodeHost(hostConfig(options.NodeDir(node), address)); err != nil {
 			return nil, err
+		}
+		if options.Records > 0 {
+			if c.stores[node], err = openStore(filepath.Join(options.NodeDir(node), "store")); err != nil {
+				return nil, err
+			}
 		}
 	}
 	started := make(chan error, load.Nodes)
@@ -96,12 +106,23 @@ func (c *cluster) startReplicas(node int, members map[uint64]string) error {
 		if group%load.Nodes == node {
 			replica.ElectionRTT = 3
 		}
-		machine := func(_, _ uint64) statemachine.IStateMachine { return &c.groups[group].replicas[node] }
-		if err := c.hosts[node].StartReplica(members, false, machine, replica); err != nil {
+		if err := c.startReplica(node, members, replica, &c.groups[group].replicas[node]); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (c *cluster) startReplica(node int, members map[uint64]string, replica config.Config, commands *counter) error {
+	if c.stores[node] == nil {
+		machine := func(_, _ uint64) statemachine.IStateMachine { return commands }
+		return c.hosts[node].StartReplica(members, false, machine, replica)
+	}
+
+	machine := func(shard, _ uint64) statemachine.IOnDiskStateMachine {
+		return newStoredReplica(c.stores[node], shard, &commands.applied)
+	}
+	return c.hosts[node].StartOnDiskReplica(members, false, machine, replica)
 }
 
 func (c *cluster) leader(group int) (*dragonboat.NodeHost, error) {
@@ -133,26 +154,39 @@ func (c *cluster) Write(group int, value []byte) error {
 }
 
 func (c *cluster) Read(group int) (uint64, error) {
-	host, err := c.leader(group)
+	applied, err := c.lookup(group, nil)
 	if err != nil {
 		return 0, err
+	}
+	return applied.(uint64), nil
+}
+
+func (c *cluster) Get(group int, key []byte) ([]byte, error) {
+	value, err := c.lookup(group, key)
+	if err != nil {
+		return nil, err
+	}
+	return value.([]byte), nil
+}
+
+// lookup runs a query on the leader, after a ReadIndex.
+func (c *cluster) lookup(group int, query any) (any, error) {
+	host, err := c.leader(group)
+	if err != nil {
+		return nil, err
 	}
 
 	// SyncRead would cost a context and a timer for each operation.
 	request, err := host.ReadIndex(uint64(group+1), load.AnswerTimeout)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer request.Release()
 	if result := <-request.AppliedC(); !result.Completed() {
-		return 0, errors.New("the read was dropped or timed out")
+		return nil, errors.New("the read was dropped or timed out")
 	}
 
-	applied, err := host.ReadLocalNode(request, nil)
-	if err != nil {
-		return 0, err
-	}
-	return applied.(uint64), nil
+	return host.ReadLocalNode(request, query)
 }
 
 func (c *cluster) Applied() (int, error) {

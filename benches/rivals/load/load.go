@@ -29,6 +29,7 @@ type Options struct {
 	DataDir       string
 	Groups        int
 	ReadsPercent  int
+	Records       uint64
 	Concurrencies []int
 	Warmup        time.Duration
 	Duration      time.Duration
@@ -85,7 +86,11 @@ func run(start func(Options) (Cluster, error)) error {
 	if err != nil {
 		return err
 	}
-	acknowledged, unknown := 0, 0
+	acknowledged, err := work.preload()
+	if err != nil {
+		return fmt.Errorf("writing the records: %w", err)
+	}
+	unknown := 0
 	for _, concurrency := range options.Concurrencies {
 		result, err := measure(work, options, concurrency)
 		if err != nil {
@@ -93,6 +98,9 @@ func run(start func(Options) (Cluster, error)) error {
 		}
 		if stale := work.staleReads.Load(); stale > 0 {
 			return fmt.Errorf("%d reads missed a write that was acknowledged before they started", stale)
+		}
+		if wrong := work.wrongReads.Load(); wrong > 0 {
+			return fmt.Errorf("%d reads returned a missing or wrong value", wrong)
 		}
 		acknowledged += result.writes.acknowledged
 		unknown += result.writes.unknown
@@ -115,6 +123,7 @@ func parseOptions() (Options, error) {
 	flag.StringVar(&options.DataDir, "data-dir", "", "an empty directory, which the caller removes")
 	flag.IntVar(&options.Groups, "groups", 1, "Raft groups")
 	flag.IntVar(&options.ReadsPercent, "reads", 0, "percentage of operations that are linearizable reads")
+	flag.Uint64Var(&options.Records, "records", 0, "records to keep in a real store; with 0, nothing is stored")
 	concurrencies := flag.String("concurrency", "64", "operations in flight; each value gets one window, for example 64,1024")
 	warmup := flag.Uint("warmup-ms", 1000, "load before each window")
 	duration := flag.Uint("duration-ms", 1000, "length of each window")

@@ -13,14 +13,18 @@ type Reader interface {
 	Read(group int) (uint64, error)
 }
 
-// workload chooses the operations of all clients, and counts stale reads.
+// workload chooses the operations of all clients, and counts stale and wrong reads.
 type workload struct {
 	cluster      Cluster
 	reader       Reader
+	store        Store
+	groups       int
+	records      uint64
 	readsPercent int
-	// acknowledged counts the writes of each group, but only in a load with reads.
+	// acknowledged counts the writes of each group, but only in a load with reads and without records.
 	acknowledged []atomic.Uint64
 	staleReads   atomic.Uint64
+	wrongReads   atomic.Uint64
 }
 
 func newWorkload(cluster Cluster, options Options) (*workload, error) {
@@ -29,18 +33,35 @@ func newWorkload(cluster Cluster, options Options) (*workload, error) {
 		return nil, errors.New("this rival runs only writes; remove --reads")
 	}
 
-	acknowledged := make([]atomic.Uint64, options.Groups)
-	return &workload{cluster: cluster, reader: reader, readsPercent: options.ReadsPercent, acknowledged: acknowledged}, nil
+	store, canStore := cluster.(Store)
+	if options.Records > 0 && !canStore {
+		return nil, errors.New("this rival cannot keep records; remove --records")
+	}
+
+	return &workload{
+		cluster:      cluster,
+		reader:       reader,
+		store:        store,
+		groups:       options.Groups,
+		records:      options.Records,
+		readsPercent: options.ReadsPercent,
+		acknowledged: make([]atomic.Uint64, options.Groups),
+	}, nil
 }
 
-// runOne reads or writes a random group.
+// runOne reads or writes a random record, or a random group if there are no records.
 func (w *workload) runOne() (isRead bool, err error) {
-	group := rand.IntN(len(w.acknowledged))
-	if rand.IntN(100) < w.readsPercent {
+	isRead = rand.IntN(100) < w.readsPercent
+	if w.records > 0 {
+		return isRead, w.runOnRecord(isRead)
+	}
+
+	group := rand.IntN(w.groups)
+	if isRead {
 		return true, w.read(group)
 	}
 
-	err = w.cluster.Write(group, randomValue())
+	err = w.cluster.Write(group, appendRandomValue(make([]byte, 0, ValueBytes)))
 	if err == nil && w.readsPercent > 0 {
 		w.acknowledged[group].Add(1)
 	}
@@ -56,11 +77,10 @@ func (w *workload) read(group int) error {
 	return err
 }
 
-// randomValue returns incompressible bytes, so that every log writes the full value.
-func randomValue() []byte {
-	value := make([]byte, 0, ValueBytes)
-	for len(value) < ValueBytes {
-		value = binary.LittleEndian.AppendUint64(value, rand.Uint64())
+// appendRandomValue appends incompressible bytes, so that every log writes the full value.
+func appendRandomValue(buffer []byte) []byte {
+	for range ValueBytes / 8 {
+		buffer = binary.LittleEndian.AppendUint64(buffer, rand.Uint64())
 	}
-	return value
+	return buffer
 }

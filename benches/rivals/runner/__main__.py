@@ -25,7 +25,7 @@ def main() -> int:
     install.TARGET.mkdir(parents=True, exist_ok=True)
     programs = [] if options.check_syncs else _prepare_ours(options)
     programs += [*map(_prepare_rival, options.rivals), *options.extra]
-    programs = [replace(program, reads=options.reads) for program in programs]
+    programs = [replace(program, reads=options.reads, records=options.records) for program in programs]
     if options.install_only:
         return 0
     with tempfile.TemporaryDirectory(prefix="run-", dir=options.data_dir) as scratch:
@@ -36,7 +36,8 @@ def main() -> int:
 
 def _prepare_ours(options: Namespace) -> list[Program]:
     print(f"preparing {OURS}", file=sys.stderr)
-    paths = {OURS: options.raftyard or install.build_raftyard(), BASELINE: options.baseline}
+    build = install.build_store_bench if options.records else install.build_raftyard
+    paths = {OURS: options.raftyard or build(), BASELINE: options.baseline}
     return [
         Program(
             name, (str(path),), run([path, "--version"], install.TARGET, install.environment()).strip(), options.path
@@ -69,6 +70,7 @@ def _report(programs: Sequence[Program], options: Namespace, window: Window, res
     cases = {case: table.summarize(programs, case, results) for case in options.cases}
     date, kernel = time.strftime("%Y-%m-%d"), platform.release()
     workload = f"durable, 128 B, {options.reads}% reads, --path {options.path}"
+    workload += f", {options.records:,} records" if options.records else ""
     workload += f"; rounds: {options.rounds} of {options.seconds:g} s"
     print(f"\n{date}, Linux {kernel}, {CPUS} CPUs; {workload}\n")
     print(table.render([program.name for program in programs], cases))
@@ -82,6 +84,7 @@ def _report(programs: Sequence[Program], options: Namespace, window: Window, res
                 "rounds": options.rounds,
                 "path": options.path,
                 "reads_percent": options.reads,
+                "records": options.records,
                 **asdict(window),
             },
             "versions": {program.name: program.version for program in programs},

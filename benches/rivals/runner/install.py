@@ -11,6 +11,7 @@ REPOSITORY = SOURCES.parents[1]
 TARGET = REPOSITORY / "target" / "rivals"
 SERVERS = TARGET / "servers"
 UNPACKED = TARGET / "debian"
+STORE_BENCH = "store_bench"
 
 NATS_SERVER = "github.com/nats-io/nats-server/v2@v2.15.3"
 SERVER_OF_RIVAL = {"etcd": "etcd", "nats": "nats-server", "redis": "redis-server"}
@@ -24,6 +25,13 @@ def build_raftyard() -> Path:
     flags = ["--release", "--locked", "--no-default-features", "--features", "cli", "--target-dir", "target"]
     run(["cargo", "build", "--bin", "raftyard", *flags], REPOSITORY, os.environ)
     return REPOSITORY / "target" / "release" / "raftyard"
+
+
+def build_store_bench(target: Path = REPOSITORY / "target") -> Path:
+    """Builds the program that measures a `Cluster` on `LsmStore` with the system's allocator."""
+    flags: list[str | Path] = ["--release", "--locked", "--package", "raftyard-lsm", "--target-dir", target]
+    run(["cargo", "build", "--example", STORE_BENCH, *flags], REPOSITORY, os.environ)
+    return target / "release" / "examples" / STORE_BENCH
 
 
 def build_rival(name: str) -> tuple[Path, str]:

@@ -24,9 +24,10 @@ def parse() -> argparse.Namespace:
     add("--rounds", type=count, default=5, help="how often each case runs (default: %(default)s)")
     add("--seconds", type=seconds, default=1.0, help="length of a window (default: %(default)s)")
     add("--warmup", type=seconds, default=0.3, help="seconds of load before each window (default: %(default)s)")
-    add("--path", choices=PATHS, default=PATH, help="the --path of raftyard bench (default: %(default)s)")
+    add("--path", choices=PATHS, help=f"the --path of raftyard bench (default: {PATH})")
     add("--reads", type=_percent, default=0, metavar="PERCENT", help="the share of linearizable reads (default: 0)")
-    add("--raftyard", type=_executable, metavar="PATH", help="a prebuilt raftyard (default: build this tree)")
+    add("--records", type=count, default=0, metavar="COUNT", help="compare LsmStore and Pebble with this many records")
+    add("--raftyard", type=_executable, metavar="PATH", help="a prebuilt raftyard, or store_bench for --records")
     add("--baseline", type=_executable, metavar="PATH", help="an earlier raftyard, as one more column")
     add("--extra", type=_extra, action="append", default=[], metavar="NAME=COMMAND", help="a rival of your own")
     add("--json", type=_output, metavar="FILE", help="write the summary and every round's report here too")
@@ -35,13 +36,16 @@ def parse() -> argparse.Namespace:
     mode("--install-only", action="store_true", help="build and install, but measure nothing")
     mode("--check-syncs", action="store_true", help="only check that each rival syncs before it responds")
     options = parser.parse_args()
-    able = READING_RIVALS if options.reads else RIVALS
+    able = READING_RIVALS if options.reads or options.records else RIVALS
     if options.rivals is None:
         options.rivals = list(able)
     if not set(options.rivals) <= set(able):
-        parser.error(f"--reads: only {', '.join(able)} can run reads; remove the others from --rivals")
-    if options.reads and options.check_syncs:
-        parser.error("--check-syncs checks writes; remove --reads")
+        parser.error(f"only {', '.join(able)} can run --reads and --records; remove the others from --rivals")
+    if (options.reads or options.records) and options.check_syncs:
+        parser.error("--check-syncs checks only the writes to the log; remove --reads and --records")
+    if options.records and options.path not in (None, "cluster"):
+        parser.error("--records always measures a Cluster; remove --path")
+    options.path = options.path or ("cluster" if options.records else PATH)
     names = [OURS, BASELINE, *options.rivals, *(extra.name for extra in options.extra)]
     if len(set(names)) < len(names):
         parser.error("--rivals and --extra: every column needs a unique name")

@@ -14,7 +14,7 @@ from .processes import RunError, run
 OURS = "raftyard"
 BASELINE = "baseline"
 RIVALS = ("dragonboat", "openraft", "etcd", "nats", "redis")
-# These rivals can also run linearizable reads.
+# These rivals can also run linearizable reads, and keep records in a real store.
 READING_RIVALS = ("dragonboat",)
 PATHS = ("machine", "engine", "store", "cluster", "forwarded")
 # The state machines of the other libraries may block, so Raftyard uses a path on which its own may block too.
@@ -61,6 +61,8 @@ class Program:
     # The percentage of reads. A rival always uses ReadIndex on the leader.
     reads: int = 0
     read_mode: str = "index"
+    # The number of records in a real store. With records, Raftyard's program is store_bench, which has a rival's flags.
+    records: int = 0
 
     @property
     def is_raftyard(self) -> bool:
@@ -78,7 +80,7 @@ class Program:
         A cluster is slow for about its first second, so each cluster first runs one full window that is discarded.
         """
         try:
-            if self.is_raftyard:
+            if self.is_raftyard and not self.records:
                 later = Window(2 * window.warmup_ms + window.duration_ms, window.duration_ms)
                 return [self._measure_raftyard(case, later, scratch) for case in cases]
             return self.measure_rival([cases[0], *cases], window, scratch)[1:]
@@ -107,13 +109,15 @@ class Program:
         flags = ["--groups", str(cases[0].groups), "--concurrency", ",".join(str(case.concurrency) for case in cases)]
         flags += ["--warmup-ms", str(window.warmup_ms), "--duration-ms", str(window.duration_ms)]
         flags += ["--reads", str(self.reads)] if self.reads else []
+        flags += ["--records", str(self.records)] if self.records else []
+        subject = ["records"] if self.is_raftyard else []
         env = go_environment(self.name)
         if cases[0].groups > HUGE_PAGES_GROUPS_MAX:
             env["MIMALLOC_ALLOW_THP"] = "0"
         with tempfile.TemporaryDirectory(dir=scratch) as directory:
             settings = _dragonboat_settings(max(cases), has_reads=self.reads > 0)
             Path(directory, "dragonboat-soft-settings.json").write_text(json.dumps(settings))
-            command = [*self.command, "--data-dir", directory, *flags]
+            command = [*self.command, *subject, "--data-dir", directory, *flags]
             lines = run(command, Path(directory), env, _timeout_s(window, len(cases))).splitlines()
         reports = [json.loads(line) for line in lines if line.startswith("{")]
         if len(reports) != len(cases):

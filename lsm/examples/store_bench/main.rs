@@ -1,6 +1,7 @@
-//! Measures the store, and prints one line `name value` for each figure.
+//! Measures the store, and prints one line `name value` for each figure. The subject `records` prints JSON.
 
 mod nodes;
+mod records;
 
 use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
@@ -30,10 +31,10 @@ const PARTITION: &str = "p";
 const NEIGHBOUR: &str = "q";
 
 #[derive(Parser)]
-#[command(about = "Measures the ready-made store")]
+#[command(version, about = "Measures the ready-made store")]
 struct Arguments {
     /// The directory for temporary data
-    #[arg(long)]
+    #[arg(long, alias = "data-dir")]
     dir: PathBuf,
     /// The size of the data, which the first four subjects keep in one partition
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=65_536))]
@@ -47,6 +48,8 @@ struct Arguments {
     /// Run only this half of a transfer, on the data in the directory
     #[arg(long, hide = true)]
     half: Option<Half>,
+    #[command(flatten)]
+    records: records::Options,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -59,6 +62,7 @@ enum Subject {
     Partitions,
     Join,
     Trickle,
+    Records,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -72,7 +76,7 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<()> {
-    let Arguments { dir, mib, seconds, subjects, half } = Arguments::parse();
+    let Arguments { dir, mib, seconds, subjects, half, records } = Arguments::parse();
     match half {
         Some(Half::Send) => return send(&dir),
         Some(Half::Install) => return install(&dir),
@@ -92,6 +96,7 @@ fn run() -> Result<()> {
             Subject::Partitions => nodes::partitions(root.path(), pairs)?,
             Subject::Join => nodes::join(root.path(), pairs)?,
             Subject::Trickle => nodes::trickle(root.path(), pairs, Duration::try_from_secs_f64(seconds)?)?,
+            Subject::Records => records::measure(root.path(), &records)?,
         }
     }
 

@@ -176,11 +176,11 @@ fn start_alone(root: &Path, store: LsmStore, partitions: u64) -> Result<Cluster>
     Ok(cluster)
 }
 
-fn new_spec(id: u64) -> io::Result<NodeSpec> {
+pub(crate) fn new_spec(id: u64) -> io::Result<NodeSpec> {
     Ok(NodeSpec::new(NodeId(id), TcpListener::bind("127.0.0.1:0")?.local_addr()?))
 }
 
-fn splits(partitions: u64) -> Vec<Bytes> {
+pub(crate) fn splits(partitions: u64) -> Vec<Bytes> {
     (1..partitions).map(|number| (u64::MAX / partitions * number).to_be_bytes().to_vec().into()).collect()
 }
 
@@ -221,7 +221,7 @@ fn median(mut samples: Vec<f64>) -> Result<f64> {
     Ok(*samples.get(samples.len() / 2).ok_or("a period was too short for a sample; raise --mib")?)
 }
 
-fn wait_for_status(cluster: &Cluster, is_reached: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+pub(crate) fn wait_for_status(cluster: &Cluster, is_reached: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     let started = Instant::now();
 
     while !cluster.status().wait().is_ok_and(|status| is_reached(&status)) {
