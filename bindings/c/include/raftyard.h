@@ -1681,6 +1681,16 @@ raftyard_code raftyard_group_propose(const struct raftyard_node *node,
                                      struct raftyard_bytes command,
                                      struct raftyard_reply reply);
 
+// Like `raftyard_group_propose` with `raftyard_notify`, but only a failure has a result. Use it if your `apply`
+// callback completes your requests, because a success then wakes no further thread. A failure sets `number` to the
+// group and `data` to the command, so all commands can have the same `token`. If this function returns an error, the
+// queue gets no result.
+raftyard_code raftyard_group_submit(const struct raftyard_node *node,
+                                    uint64_t group,
+                                    struct raftyard_bytes command,
+                                    const struct raftyard_queue *queue,
+                                    uint64_t token);
+
 // Like `raftyard_group_propose`, but forwards the command to the node `target`. With 0, the target is the leader that
 // this node's replica knows.
 raftyard_code raftyard_group_propose_on(const struct raftyard_node *node,

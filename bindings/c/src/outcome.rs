@@ -101,6 +101,12 @@ impl Outcome {
         fill(&mut self.fields, &mut self.arena);
         self
     }
+
+    pub(crate) fn with_data(mut self, data: Bytes) -> Outcome {
+        self.fields.data = Slice::lend(&data);
+        self.data = data;
+        self
+    }
 }
 
 impl From<&Error> for Outcome {
@@ -124,7 +130,7 @@ impl From<()> for Outcome {
 
 impl From<Bytes> for Outcome {
     fn from(data: Bytes) -> Outcome {
-        Outcome { fields: Fields { data: Slice::lend(&data), ..Fields::default() }, data, arena: Arena::default() }
+        Outcome::default().with_data(data)
     }
 }
 

@@ -1,17 +1,18 @@
 //! The proposals, the reads and the log of a group.
 
 use crate::codes::Code;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, catch_panic, guard, required};
 use crate::membership::GroupMembership;
 use crate::node::Node;
 use crate::outcome::Outcome;
-use crate::queue::Results;
+use crate::queue::{Queue, Results, Submission};
 use crate::reply::Reply;
 use crate::values::{Arena, Slice, node_or_none};
 use futures_util::{FutureExt, TryFutureExt};
-use raftyard_node::ReadMode;
 use raftyard_node::entries::{EntryContent, LogEntry, LogIndex};
 use raftyard_node::errors::EntriesError;
+use raftyard_node::{GroupId, ReadMode};
+use std::ptr;
 use std::time::Duration;
 
 /// A linearizable read on the leader, which confirms its leadership with a majority.
@@ -41,6 +42,31 @@ pub struct Entry {
 pub extern "C" fn raftyard_group_propose(node: Option<&Node>, group: u64, command: Slice, reply: Reply) -> Code {
     reply.deliver_results(node, |node| {
         Ok(Results::Proposal(node.timed_group(group)?.propose(node.copy("command", command)?)))
+    })
+}
+
+/// Like `raftyard_group_propose` with `raftyard_notify`, but only a failure has a result. Use it if your `apply`
+/// callback completes your requests, because a success then wakes no further thread. A failure sets `number` to the
+/// group and `data` to the command, so all commands can have the same `token`. If this function returns an error, the
+/// queue gets no result.
+#[unsafe(no_mangle)]
+pub extern "C" fn raftyard_group_submit(
+    node: Option<&Node>,
+    group: u64,
+    command: Slice,
+    queue: Option<&Queue>,
+    token: u64,
+) -> Code {
+    guard(|| {
+        let node = required("node", node)?;
+        let queue = required("queue", queue)?;
+        let command = node.copy("command", command)?;
+
+        let propose = || Ok(Results::Proposal(node.groups()?.group(GroupId(group)).propose(command.clone())));
+        let results = catch_panic(propose).unwrap_or_else(|error| Results::only(Err(error)));
+
+        queue.submit(ptr::from_ref(node).addr(), token, results, Submission { group, command });
+        Ok(())
     })
 }
 

@@ -37,6 +37,25 @@ static void queued_proposals_are_applied_in_order_and_signal_the_eventfd(void) {
     CHECK(state.releases == 1);
 }
 
+static void only_a_failed_submission_has_a_result(void) {
+    counter state = {0};
+    raftyard_node *node = start_leader(&state);
+    raftyard_queue *queue;
+    OK(raftyard_queue_new(&queue));
+
+    for (int i = 0; i < 200; i++) OK(raftyard_group_submit(node, 1, raftyard_text("add"), queue, 1));
+    OK(raftyard_group_propose(node, 1, raftyard_text("add"), keep()));
+    CHECK(number_in(last->data) == 201);
+
+    OK(raftyard_group_submit(node, 99, raftyard_text("lost"), queue, 2));
+    const raftyard_result *result = next_result(queue);
+    CHECK(result->token == 2 && result->code == RAFTYARD_NO_SUCH_GROUP);
+    CHECK(result->number == 99 && contains(result->data, "lost"));
+
+    raftyard_node_free(node);
+    raftyard_queue_free(queue);
+}
+
 static void a_restart_replays_the_commands_after_an_index_without_a_term(void) {
     counter state = {0};
     raftyard_node *node = start_leader(&state);
@@ -138,6 +157,7 @@ static void a_failed_callback_stops_the_replica_and_is_reported(void) {
 int main(int count, char **arguments) {
     uses_store = count > 1;
     RUN(queued_proposals_are_applied_in_order_and_signal_the_eventfd);
+    RUN(only_a_failed_submission_has_a_result);
     RUN(a_restart_replays_the_commands_after_an_index_without_a_term);
     if (!uses_store) RUN(an_engine_in_memory_is_restored_from_its_snapshot_in_the_log);
     RUN(a_new_member_gets_a_snapshot_and_replaces_the_first);

@@ -1,13 +1,15 @@
 //! The completion queue. It is a small executor that runs on the thread that polls it, so a result needs no other
 //! thread.
 //!
-//! A core only adds a task to the ready list. It never waits for a task or for the application.
+//! A core only adds a task to the ready list, or ends a successful submission. It never waits for a task or for the
+//! application.
 
 mod ready;
 mod results;
 mod task;
 
 pub(crate) use results::Results;
+pub(crate) use task::Submission;
 
 use crate::codes::Code;
 use crate::error::{Error, Result, guard, required};
@@ -24,7 +26,7 @@ use std::os::fd::AsRawFd;
 use std::ptr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
-use task::Task;
+use task::{Task, Work};
 
 /// Maximum number of tasks that one poll runs, and of the results that it takes from one subscription. The tasks and
 /// the results of a larger batch would leave the CPU's cache before they are used again.
@@ -122,19 +124,36 @@ impl Queue {
 
     /// Polls `results` once on this thread, so that a thread's requests are sent at once and in order.
     pub(crate) fn start(&self, owner: usize, token: u64, results: Results) {
-        let task = {
-            let Tasks { all, idle } = &mut *lock(&self.tasks);
-            // The thread that polls was the last to use the tasks, so they are often in another CPU's cache.
-            if let Some([later, _]) = idle.last_chunk() {
-                prefetch(&**later);
+        self.idle_task().start(Work { owner, token, results, submission: None });
+    }
+
+    /// Like `start`, for a proposal whose success neither has a result nor wakes the thread that polls.
+    pub(crate) fn submit(&self, owner: usize, token: u64, results: Results, submission: Submission) {
+        self.idle_task().start(Work { owner, token, results, submission: Some(submission) });
+    }
+
+    fn idle_task(&self) -> Arc<Task> {
+        let Tasks { all, idle } = &mut *lock(&self.tasks);
+
+        // A queue whose submissions all succeed is never polled.
+        while let Some(key) = self.ready.pop_finished() {
+            if idle.len() < IDLE_MAX {
+                idle.push(Arc::clone(&all[key]));
+            } else {
+                all.remove(key);
             }
-            idle.pop().unwrap_or_else(|| {
-                let task = Task::new(Arc::clone(&self.ready), all.vacant_key());
-                all.insert(Arc::clone(&task));
-                task
-            })
-        };
-        task.start(owner, token, results);
+        }
+
+        // The thread that polls was the last to use the tasks, so they are often in another CPU's cache.
+        if let Some([later, _]) = idle.last_chunk() {
+            prefetch(&**later);
+        }
+
+        idle.pop().unwrap_or_else(|| {
+            let task = Task::new(Arc::clone(&self.ready), all.vacant_key());
+            all.insert(Arc::clone(&task));
+            task
+        })
     }
 
     fn fill(&self, batch: &mut Batch, timeout: Option<Duration>) {
@@ -188,12 +207,62 @@ mod tests {
     use super::*;
     use crate::codes::{RAFTYARD_OK, RAFTYARD_PANICKED, RAFTYARD_STOPPED};
     use futures_util::stream::{self, StreamExt};
+    use futures_util::task::AtomicWaker;
+    use raftyard_node::Bytes;
     use std::task::{Poll, Waker};
 
     fn poll(queue: &Queue) -> Vec<(u64, Code)> {
         let mut batch = Batch::default();
         queue.fill(&mut batch, Some(Duration::ZERO));
         batch.outcomes.iter().map(|outcome| (outcome.fields.token, outcome.fields.code)).collect()
+    }
+
+    /// Returns a function that completes the submission as a core does.
+    fn submit(queue: &Queue, owner: usize, token: u64) -> impl FnOnce(Result<Outcome>) + use<> {
+        let (sender, receiver) = flume::unbounded();
+        let waker = Arc::new(AtomicWaker::new());
+
+        let registered = Arc::clone(&waker);
+        let results = stream::poll_fn(move |context| {
+            registered.register(context.waker());
+            receiver.try_recv().map_or(Poll::Pending, |result| Poll::Ready(Some(result)))
+        });
+        let submission = Submission { group: 7, command: Bytes::from_static(b"command") };
+        queue.submit(owner, token, Results::of(results), submission);
+
+        move |result| {
+            sender.send(result).unwrap();
+            waker.wake();
+        }
+    }
+
+    #[test]
+    fn successful_submissions_wake_no_thread_and_free_their_tasks_without_a_poll() {
+        let queue = Queue::new().unwrap();
+        let burst: Vec<_> = (0..2 * IDLE_MAX).map(|_| submit(&queue, 0, 1)).collect();
+
+        burst.into_iter().for_each(|complete| complete(Ok(Outcome::default())));
+        for _ in 0..10 {
+            submit(&queue, 0, 1)(Ok(Outcome::default()));
+        }
+
+        assert!(!queue.ready.reset_signal());
+        assert_eq!(lock(&queue.tasks).all.len(), IDLE_MAX);
+    }
+
+    #[test]
+    fn only_failed_submissions_have_results() {
+        let queue = Queue::new().unwrap();
+        let known_at_once = Submission { group: 7, command: Bytes::new() };
+
+        queue.submit(74, 1, Results::only(Ok(Outcome::default())), known_at_once);
+        submit(&queue, 74, 2)(Ok(Outcome::default()));
+        submit(&queue, 74, 3)(Err(Error::new(RAFTYARD_PANICKED, "a failure")));
+        let _pending = submit(&queue, 74, 4);
+        complete_requests(74);
+
+        assert_eq!(poll(&queue), [(3, RAFTYARD_PANICKED), (4, RAFTYARD_STOPPED)]);
+        assert_eq!(poll(&queue), []);
     }
 
     #[test]

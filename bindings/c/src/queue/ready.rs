@@ -14,6 +14,8 @@ use std::time::Duration;
 pub(super) struct ReadyList {
     /// A key may be outdated, which only causes a needless poll.
     keys: SegQueue<usize>,
+    /// The tasks that have become idle without a result. They wake no thread, and later requests reuse them.
+    finished: SegQueue<usize>,
     /// Whether the eventfd has been written, or is about to be.
     is_signalled: AtomicBool,
     eventfd: File,
@@ -28,7 +30,12 @@ impl ReadyList {
         }
         // SAFETY: the descriptor is new, so it has no other owner.
         let eventfd = unsafe { File::from_raw_fd(fd) };
-        Ok(ReadyList { keys: SegQueue::new(), is_signalled: AtomicBool::new(false), eventfd })
+        Ok(ReadyList {
+            keys: SegQueue::new(),
+            finished: SegQueue::new(),
+            is_signalled: AtomicBool::new(false),
+            eventfd,
+        })
     }
 
     pub(super) fn push(&self, key: usize) {
@@ -44,6 +51,14 @@ impl ReadyList {
     /// Moves the oldest keys to `taken`.
     pub(super) fn take(&self, count_max: usize, taken: &mut Vec<usize>) {
         taken.extend(std::iter::from_fn(|| self.keys.pop()).take(count_max));
+    }
+
+    pub(super) fn push_finished(&self, key: usize) {
+        self.finished.push(key);
+    }
+
+    pub(super) fn pop_finished(&self) -> Option<usize> {
+        self.finished.pop()
     }
 
     /// Makes the eventfd unreadable until a task becomes ready. Returns true if that has already happened.

@@ -6,25 +6,36 @@ use crate::error::{Error, Result, catch_panic};
 use crate::lock;
 use crate::outcome::Outcome;
 use futures_util::task::{ArcWake, waker_ref};
+use raftyard_node::Bytes;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 pub(super) struct Task {
     ready: Arc<ReadyList>,
     key: usize,
+    /// Keeps the cores away from the lock of any other request. An outdated value only costs time.
+    has_submission: AtomicBool,
     work: Mutex<Option<Work>>,
 }
 
-struct Work {
+pub(super) struct Work {
     /// The address of the node's handle, or 0.
-    owner: usize,
-    token: u64,
-    results: Results,
+    pub(super) owner: usize,
+    pub(super) token: u64,
+    pub(super) results: Results,
+    pub(super) submission: Option<Submission>,
+}
+
+/// A proposal that has a result only if it fails. That result returns the command, so the application need not keep it.
+pub(crate) struct Submission {
+    pub(crate) group: u64,
+    pub(crate) command: Bytes,
 }
 
 impl Task {
     pub(super) fn new(ready: Arc<ReadyList>, key: usize) -> Arc<Task> {
-        Arc::new(Task { ready, key, work: Mutex::default() })
+        Arc::new(Task { ready, key, has_submission: AtomicBool::new(false), work: Mutex::default() })
     }
 
     pub(super) const fn key(&self) -> usize {
@@ -32,23 +43,34 @@ impl Task {
     }
 
     /// Gives work to an idle task, and polls it once.
-    pub(super) fn start(self: &Arc<Task>, owner: usize, token: u64, mut results: Results) {
+    pub(super) fn start(self: &Arc<Task>, mut next: Work) {
+        self.has_submission.store(next.submission.is_some(), Ordering::Relaxed);
+
         // A wake-up during this poll must not find the task idle.
         let mut work = lock(&self.work);
-        if let Some(first) = self.poll(&mut results) {
-            results = results.after(first);
+        if let Some(first) = self.poll(&mut next.results) {
+            next.results = next.results.after(first);
             self.ready.push(self.key);
         }
-        *work = Some(Work { owner, token, results });
+        *work = Some(next);
     }
 
-    /// Adds the results that are ready. Returns true if it has added the last one, and the task has become idle.
+    /// Adds the results that are ready. Returns true if the request has ended, and the task has become idle.
     pub(super) fn run(self: &Arc<Task>, results_max: usize, outcomes: &mut Vec<Outcome>) -> bool {
         let mut work = lock(&self.work);
-        let Some(Work { token, results, .. }) = &mut *work else { return false };
+        let Some(Work { token, results, submission, .. }) = &mut *work else { return false };
         for _ in 0..results_max {
             let Some(result) = self.poll(results) else { return false };
-            let mut outcome = result.unwrap_or_else(|error| Outcome::from(&error));
+            let mut outcome = match (result, submission.take()) {
+                (Ok(outcome), None) => outcome,
+                (Err(error), None) => Outcome::from(&error),
+                (Err(error), Some(submission)) => submission.failure(&error),
+                (Ok(_), Some(_)) => {
+                    *work = None;
+                    return true;
+                }
+            };
+
             outcome.fields.token = *token;
             let has_more = outcome.fields.has_more;
             outcomes.push(outcome);
@@ -73,6 +95,26 @@ impl Task {
         *lock(&self.work) = None;
     }
 
+    /// Ends a successful submission on the thread that has woken the task. Returns false if the queue must poll the
+    /// task. That thread is usually a core, so it must not wait for the lock.
+    fn finish_submission(self: &Arc<Task>) -> bool {
+        let Ok(mut work) = self.work.try_lock() else { return false };
+        let Some(Work { results, submission: Some(_), .. }) = &mut *work else { return false };
+
+        match self.poll(results) {
+            Some(Ok(_)) => {
+                *work = None;
+                self.ready.push_finished(self.key);
+                true
+            }
+            Some(failure) => {
+                *results = Results::only(failure);
+                false
+            }
+            None => false,
+        }
+    }
+
     #[inline]
     fn poll(self: &Arc<Task>, results: &mut Results) -> Option<Result<Outcome>> {
         catch_panic(|| match results.poll_next(&mut Context::from_waker(&waker_ref(self))) {
@@ -85,6 +127,15 @@ impl Task {
 
 impl ArcWake for Task {
     fn wake_by_ref(task: &Arc<Task>) {
-        task.ready.push(task.key);
+        let is_finished = task.has_submission.load(Ordering::Relaxed) && task.finish_submission();
+        if !is_finished {
+            task.ready.push(task.key);
+        }
+    }
+}
+
+impl Submission {
+    fn failure(self, error: &Error) -> Outcome {
+        Outcome::from(error).with_data(self.command).with(|fields, _| fields.number = self.group)
     }
 }
