@@ -106,6 +106,9 @@ raftyard_code bridge_check(const raftyard_fixture *fixture, uintptr_t handle, ui
 int bridge_recover(uintptr_t handle, raftyard_string data_dir, const raftyard_string *arguments, size_t count,
                    raftyard_result **printed);
 
+// The token of every proposal that has a result only if it fails.
+#define BRIDGE_SUBMITTED UINT64_MAX
+
 // A proposal to a group, or to a cluster if `is_routed`. Its key and its command follow those of the previous proposal.
 typedef struct {
     uint64_t token, group;
@@ -134,6 +137,8 @@ static inline void bridge_propose(raftyard_node *node, raftyard_queue *queue, co
         raftyard_bytes command = raftyard_bytes_of(data + p->key_size, p->size);
         if (p->is_routed) {
             raftyard_cluster_propose(node, raftyard_bytes_of(data, p->key_size), command, reply);
+        } else if (p->token == BRIDGE_SUBMITTED) {
+            raftyard_group_submit(node, p->group, command, queue, p->token);
         } else {
             raftyard_group_propose(node, p->group, command, reply);
         }

@@ -54,6 +54,9 @@ type Config struct {
 	// ConcurrentCompletions gives the node one queue of requests per core, so that no single goroutine or lock limits a
 	// large node. The callbacks of ProposeAsync then run concurrently, except for one group or one key of a [Cluster].
 	ConcurrentCompletions bool
+	// OnSubmitFailure, if set, receives each command of [Group.Submit] that has failed. It runs like a callback of
+	// [Group.ProposeAsync], so it must not block.
+	OnSubmitFailure func(group uint64, command []byte, err error)
 }
 
 // Options maps the names in docs/configuration.md to values such as "250ms", "64MiB" or "true". The String of a

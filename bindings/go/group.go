@@ -162,6 +162,17 @@ func (g Group) ProposeAsyncContext(ctx context.Context, command []byte, done fun
 	return startAsync(ctx, completion(done), func(to receiver, l *limits) error { return g.propose(to, l, command) })
 }
 
+// Submit is like ProposeAsync, but only a failure is reported, to [Config.OnSubmitFailure]. Use it if your storage's
+// Apply completes your requests, because a success then wakes no further goroutine. If Submit returns an error, the
+// command was not sent, and is not reported again.
+func (g Group) Submit(command []byte) error {
+	if len(command) > C.RAFTYARD_BYTES_MAX {
+		// The library would reject it without a result.
+		return invalid("the command has %d bytes; pass at most %d", len(command), C.RAFTYARD_BYTES_MAX)
+	}
+	return g.shard().outbox.add(nil, nil, C.bridge_proposal{token: submittedToken, group: g.id}, nil, command)
+}
+
 func (g Group) shard() *shard { return g.host.shards.ofGroup(g.id) }
 
 func (g Group) propose(to receiver, l *limits, command []byte) error {

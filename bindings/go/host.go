@@ -56,7 +56,7 @@ func (h *host) open(config *Config, peersOption string, storage callee, open ope
 	if config.ConcurrentCompletions {
 		count = int(C.raftyard_node_cores(handle))
 	}
-	if err := h.shards.open(handle, count); err != nil {
+	if err := h.shards.open(handle, count, config.OnSubmitFailure); err != nil {
 		return errors.Join(err, h.Close())
 	}
 	return nil

@@ -13,8 +13,13 @@ type receiver interface {
 	preload() int
 }
 
-// inFlight holds the receivers of a shard's requests. A token is an index of the list.
+// submittedToken belongs to all commands of [Group.Submit], which need no receiver of their own.
+const submittedToken u64 = C.BRIDGE_SUBMITTED
+
+// inFlight holds the receivers of a shard's requests. Any other token is an index of the list.
 type inFlight struct {
+	onSubmitFailure submitFailure
+
 	mutex     sync.Mutex
 	receivers []receiver
 	unused    []u64
@@ -29,12 +34,14 @@ func (f *inFlight) add(r receiver) u64 {
 	return f.insert(r)
 }
 
-// addAll sets the token of each receiver's proposal.
+// addAll sets the token of each proposal that has a receiver.
 func (f *inFlight) addAll(receivers []receiver, proposals []C.bridge_proposal) {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
 	for i, r := range receivers {
-		proposals[i].token = f.insert(r)
+		if r != nil {
+			proposals[i].token = f.insert(r)
+		}
 	}
 }
 
@@ -79,6 +86,11 @@ func (f *inFlight) take(results []*C.raftyard_result) {
 	f.mutex.Lock()
 	for i := len(results) - 1; i >= 0; i-- {
 		token := results[i].token
+		if token == submittedToken {
+			f.taken = append(f.taken, f.onSubmitFailure)
+			continue
+		}
+
 		f.taken, f.unused = append(f.taken, f.receivers[token]), append(f.unused, token)
 		f.receivers[token] = nil
 	}

@@ -124,3 +124,13 @@ func (done dataCompletion) receive(result *C.raftyard_result, err error) {
 		done(asData.outcome(result, err))
 	}
 }
+
+type submitFailure func(group uint64, command []byte, err error)
+
+func (submitFailure) preload() int { return 0 }
+
+func (handle submitFailure) receive(result *C.raftyard_result, err error) {
+	if handle != nil {
+		handle(uint64(result.number), goBytes(result.data), err)
+	}
+}

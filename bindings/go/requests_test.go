@@ -150,3 +150,24 @@ func TestCloseEndsACallThatWaitsForTheDisk(t *testing.T) {
 	check(node.Close())
 	check(<-result)
 }
+
+func TestSubmitReportsOnlyFailuresAndReturnsTheirCommands(t *testing.T) {
+	t.Parallel()
+	var failures journal
+	config := configs(t, 1)[0]
+	config.OnSubmitFailure = func(group uint64, command []byte, err error) {
+		failures.note(group, string(command), errors.Is(err, raftyard.ErrNoSuchGroup))
+	}
+	node, _ := startEngines(t, config, behaviour{})
+	group := lead(t, node, 1)
+
+	check(errors.Join(group.Submit([]byte("a")), node.Group(9).Submit([]byte("lost")), group.Submit([]byte("b"))))
+	must(group.Propose(ctx, []byte("c")))
+	equal(t, read(t, group), "abc")
+
+	failsWith(t, group.Submit(make([]byte, 1<<30+1)), raftyard.ErrInvalidArgument, "at most")
+
+	check(node.Close())
+	equal(t, failures.String(), "9 lost true\n")
+	failsWith(t, group.Submit(nil), raftyard.ErrStopped, "closed")
+}

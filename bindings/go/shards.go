@@ -31,22 +31,23 @@ type shards struct {
 var unopened shard
 
 // open starts the shards. Even after an error, the caller must call stop and free.
-func (s *shards) open(node *C.raftyard_node, count int) error {
+func (s *shards) open(node *C.raftyard_node, count int, onFailure submitFailure) error {
 	for len(s.all) < count {
-		if err := s.add(node); err != nil {
+		if err := s.add(node, onFailure); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *shards) add(node *C.raftyard_node) error {
+func (s *shards) add(node *C.raftyard_node, onFailure submitFailure) error {
 	queue, err := newQueue()
 	if err != nil {
 		return err
 	}
 
 	added := &shard{node: node, queue: queue, delivered: make(chan struct{})}
+	added.inFlight.onSubmitFailure = onFailure
 	added.outbox.open(node, queue.handle, &added.inFlight)
 	go added.inFlight.deliver(queue, added.delivered)
 
