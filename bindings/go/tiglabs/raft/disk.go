@@ -104,7 +104,8 @@ func (d *disk) openNode() error {
 	d.node, err = raftyard.OpenEngines(raftyard.Config{
 		ID: d.id, Dir: filepath.Join(d.home, "log"), Listen: config.ReplicateAddr,
 		Resolve: d.addresses.resolve, Options: options, SurviveGoexit: config.SurviveGoexit,
-		GroupOptions: map[uint64]raftyard.Options{0: {"compact_by_hand": "true"}},
+		OnSubmitFailure: d.handleSubmitFailure,
+		GroupOptions:    map[uint64]raftyard.Options{0: {"compact_by_hand": "true"}},
 	}, d.openEngine)
 	return err
 }
@@ -160,6 +161,13 @@ func (d *disk) openEngine(id uint64) (raftyard.Engine, error) {
 		return &r.(*replica).machine, nil
 	}
 	return detachedEngine{}, nil
+}
+
+// handleSubmitFailure may find no replica, because a replica fails all of its futures when it stops.
+func (d *disk) handleSubmitFailure(id uint64, data []byte, err error) {
+	if r, ok := d.attached.Load(id); ok {
+		r.(*replica).proposals.handleFailure(data, err)
+	}
 }
 
 // detachedEngine lets the library remove a group that has no state machine.

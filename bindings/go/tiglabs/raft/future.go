@@ -4,8 +4,9 @@ import "sync"
 
 // Future is the result of a request. It allocates channels only for a caller of AsyncResponse.
 type Future struct {
-	// link belongs to the proposals of the replica.
-	link pendingLink
+	// link and reserved belong to the proposals of the replica. Only a command reserves capacity.
+	link     pendingLink
+	reserved usage
 	// A WaitGroup would keep its waiters in a tree that the whole process shares.
 	resolved sync.Cond
 	mu       sync.Mutex

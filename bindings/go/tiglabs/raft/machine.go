@@ -75,6 +75,8 @@ func (m *machine) OnOpen(_ raftyard.Position, members *raftyard.Membership, _ ui
 }
 
 func (m *machine) Apply(commands []*raftyard.Command) error {
+	defer m.replica.proposals.releaseTaken()
+
 	for _, command := range commands {
 		if command.Term != m.term.Load() {
 			m.enterTerm(command.Position)
@@ -147,7 +149,7 @@ func (m *machine) deliver(index uint64, data []byte) error {
 		return err
 	}
 	value, result := any(nil), ErrStopped
-	if future := m.replica.proposals.take(op.nonce, op.sequence); future != nil {
+	if future := m.replica.proposals.take(op); future != nil {
 		defer func() { future.resolve(value, result) }()
 	}
 	if op.change == nil {
@@ -224,6 +226,8 @@ func (m *machine) replayTail() error {
 		return err
 	}
 	defer tail.close()
+	defer m.replica.proposals.releaseTaken()
+
 	if err := tail.frames.eachEntry(m.deliver); err != nil {
 		return err
 	}

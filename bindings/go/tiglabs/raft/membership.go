@@ -34,7 +34,7 @@ func (m *membership) request(change proto.ConfChange, future *Future) {
 	completed := make(chan struct{})
 	r.proposals.backlog.add(func() {
 		defer close(completed)
-		r.proposals.fail(applied, m.execute(change, data))
+		r.proposals.fail(data, m.execute(change, data))
 	})
 
 	go func() {
@@ -206,14 +206,13 @@ func (m *membership) leave(status raftyard.GroupStatus, data []byte) error {
 // awaitOwnRemoval returns nil once the change has reached this replica's state machine.
 func (m *membership) awaitOwnRemoval(data []byte) error {
 	r := m.replica
-	op, _ := decode(data)
 	ctx, cancel := context.WithTimeout(r.ctx, 4*r.host.config.electionTimeout())
 	defer cancel()
 
 	return retry(r.ctx, func() error {
 		isApplying := r.describe().AppQueue > 0
 		switch {
-		case !r.proposals.isPending(op.nonce, op.sequence):
+		case !r.proposals.isPending(data):
 			return nil
 		case isApplying || ctx.Err() == nil:
 			return raftyard.ErrNotReady

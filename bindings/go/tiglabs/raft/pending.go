@@ -1,6 +1,14 @@
 package raft
 
-// pendingLink is a future's place in a pendingList. Its sequence is 0 while the future is not in the list.
+// usage is a share of the limits for commands in flight.
+type usage struct{ count, bytes int }
+
+func (u *usage) add(other usage) {
+	u.count += other.count
+	u.bytes += other.bytes
+}
+
+// pendingLink is a future's place in a pendingList.
 type pendingLink struct {
 	sequence       uint64
 	previous, next *Future
@@ -47,12 +55,9 @@ func (l *pendingList) take(sequence uint64) *Future {
 	return future
 }
 
-// remove returns false if the future has already left the list.
-func (l *pendingList) remove(future *Future) bool {
+// remove needs a future that is in the list.
+func (l *pendingList) remove(future *Future) {
 	link := future.link
-	if link.sequence == 0 {
-		return false
-	}
 	if link.previous == nil {
 		l.first = link.next
 	} else {
@@ -65,5 +70,4 @@ func (l *pendingList) remove(future *Future) bool {
 	}
 	future.link = pendingLink{}
 	l.count--
-	return true
 }

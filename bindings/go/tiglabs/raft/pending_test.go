@@ -19,12 +19,8 @@ func TestEachPendingFutureLeavesItsListOnceInAnyOrder(t *testing.T) {
 			sequence := uint64(1 + random.Intn(len(all)))
 			expected := pending[sequence]
 			delete(pending, sequence)
-			if random.Intn(2) == 0 {
-				if list.take(sequence) != expected {
-					t.Fatalf("seed %d: take(%d) has returned the wrong future", seed, sequence)
-				}
-			} else if list.remove(all[sequence-1]) != (expected != nil) {
-				t.Fatalf("seed %d: remove has the wrong result for future %d", seed, sequence)
+			if list.take(sequence) != expected {
+				t.Fatalf("seed %d: take(%d) has returned the wrong future", seed, sequence)
 			}
 			if list.count != len(pending) {
 				t.Fatalf("seed %d: the list counts %d futures, but %d are pending", seed, list.count, len(pending))

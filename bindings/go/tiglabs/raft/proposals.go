@@ -24,26 +24,26 @@ const commandBytesMax = 48 * MB
 type budget struct {
 	countMax, bytesMax int
 	mu                 sync.Mutex
-	count, bytes       int
+	usage
 	// waiters is a queue. It is empty unless the budget is full.
 	waiters []*waiter
 }
 
 type waiter struct {
-	size        int
+	need        usage
 	admitted    chan struct{}
 	isCancelled bool
 }
 
 // acquire waits for capacity, and returns false if ctx ends first.
-func (b *budget) acquire(ctx context.Context, size int) bool {
+func (b *budget) acquire(ctx context.Context, need usage) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.isFull() {
-		b.count, b.bytes = b.count+1, b.bytes+size
+		b.add(need)
 		return true
 	}
-	w := &waiter{size: size, admitted: make(chan struct{})}
+	w := &waiter{need: need, admitted: make(chan struct{})}
 	b.waiters = append(b.waiters, w)
 	b.mu.Unlock()
 	select {
@@ -59,13 +59,15 @@ func (b *budget) acquire(ctx context.Context, size int) bool {
 	return !w.isCancelled
 }
 
-func (b *budget) release(size int) {
+func (b *budget) release(freed usage) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.count, b.bytes = b.count-1, b.bytes-size
+	b.count -= freed.count
+	b.bytes -= freed.bytes
+
 	for ; len(b.waiters) > 0 && !b.isFull(); b.waiters = b.waiters[1:] {
 		if w := b.waiters[0]; !w.isCancelled {
-			b.count, b.bytes = b.count+1, b.bytes+w.size
+			b.add(w.need)
 			close(w.admitted)
 		}
 	}
@@ -80,6 +82,8 @@ type proposals struct {
 	isStopped atomic.Bool
 	mu        sync.Mutex
 	futures   pendingList
+	// taken is the capacity of the futures that have left the list, until it is released.
+	taken usage
 
 	ctx    context.Context
 	group  raftyard.Group
@@ -92,7 +96,8 @@ type proposals struct {
 }
 
 func (p *proposals) submit(data []byte, future *Future) {
-	if !p.reserve(len(data)) {
+	future.reserved = usage{count: 1, bytes: len(data)}
+	if !p.reserve(future.reserved) {
 		future.resolve(nil, ErrStopped)
 		return
 	}
@@ -100,31 +105,35 @@ func (p *proposals) submit(data []byte, future *Future) {
 
 	switch {
 	case p.isStopped.Load():
-		p.complete(data, future, ErrStopped)
+		p.fail(data, ErrStopped)
 	case p.backlog.isIdle():
-		p.send(data, future)
+		p.fail(data, p.group.Submit(data))
 	default:
-		p.backlog.add(func() { p.sendQueued(data, future) })
-	}
-}
-
-func (p *proposals) send(data []byte, future *Future) {
-	if err := p.group.ProposeAsync(data, func(_ raftyard.Result, err error) { p.complete(data, future, err) }); err != nil {
-		p.complete(data, future, err)
+		p.backlog.add(func() { p.sendQueued(data) })
 	}
 }
 
 // sendQueued sends one command at a time during an overload, because another rejection would reorder the commands.
-func (p *proposals) sendQueued(data []byte, future *Future) {
+func (p *proposals) sendQueued(data []byte) {
 	switch {
 	case p.isStopped.Load():
-		p.complete(data, future, ErrStopped)
+		p.fail(data, ErrStopped)
 	case p.isOverloaded.Load():
-		p.complete(data, future, p.propose(data))
+		p.fail(data, p.propose(data))
 		p.isOverloaded.Store(p.backlog.pending.Load() > 1)
 	default:
-		p.send(data, future)
+		p.fail(data, p.group.Submit(data))
 	}
+}
+
+// handleFailure receives a command that the library has failed. It may stem from an earlier replica of the raft.
+func (p *proposals) handleFailure(data []byte, err error) {
+	if isAny(err, raftyard.ErrOverloaded) && p.isPending(data) {
+		p.isOverloaded.Store(true)
+		p.backlog.add(func() { p.sendQueued(data) })
+		return
+	}
+	p.fail(data, err)
 }
 
 // hold delays later commands and changes until release is called, or until the replica stops.
@@ -135,26 +144,29 @@ func (p *proposals) hold() (release func()) {
 }
 
 // reserve returns false if the replica stops before both budgets have capacity.
-func (p *proposals) reserve(size int) bool {
-	if !p.own.acquire(p.ctx, size) {
+func (p *proposals) reserve(need usage) bool {
+	if !p.own.acquire(p.ctx, need) {
 		return false
 	}
-	if !p.shared.acquire(p.ctx, size) {
-		p.own.release(size)
+	if !p.shared.acquire(p.ctx, need) {
+		p.own.release(need)
 		return false
 	}
 	return true
 }
 
-func (p *proposals) complete(data []byte, future *Future, err error) {
-	if isAny(err, raftyard.ErrOverloaded) {
-		p.isOverloaded.Store(true)
-		p.backlog.add(func() { p.sendQueued(data, future) })
-		return
+// releaseTaken returns the capacity of the futures that were taken. It follows a whole batch of Apply, because the
+// library counts the batch's commands until then, and must not reject their successors.
+func (p *proposals) releaseTaken() {
+	p.mu.Lock()
+	taken := p.taken
+	p.taken = usage{}
+	p.mu.Unlock()
+
+	if taken.count > 0 {
+		p.own.release(taken)
+		p.shared.release(taken)
 	}
-	p.own.release(len(data))
-	p.shared.release(len(data))
-	p.fail(future, err)
 }
 
 func (p *proposals) propose(data []byte) error {
@@ -169,40 +181,52 @@ func (p *proposals) register(data []byte, future *Future) {
 	stamp(data, p.nonce, p.futures.push(future))
 }
 
-// take returns nil if another replica has proposed the entry, or if the future has already failed.
-func (p *proposals) take(nonce, sequence uint64) *Future {
-	if nonce != p.nonce {
+// take returns nil if another replica has proposed the entry, or if the future has already been taken. The caller must
+// resolve the future, and then call releaseTaken.
+func (p *proposals) take(op operation) *Future {
+	if op.nonce != p.nonce {
 		return nil
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.futures.take(sequence)
+
+	future := p.futures.take(op.sequence)
+	if future != nil {
+		p.taken.add(future.reserved)
+	}
+	return future
 }
 
-func (p *proposals) isPending(nonce, sequence uint64) bool {
+func (p *proposals) isPending(data []byte) bool {
+	op, _ := decode(data) // This process has encoded the data.
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return nonce == p.nonce && p.futures.find(sequence) != nil
+	return op.nonce == p.nonce && p.futures.find(op.sequence) != nil
 }
 
 // fail does nothing if err is nil, because the state machine then resolves the future.
-func (p *proposals) fail(future *Future, err error) {
+func (p *proposals) fail(data []byte, err error) {
 	if err == nil {
 		return
 	}
-	p.mu.Lock()
-	wasPending := p.futures.remove(future)
-	p.mu.Unlock()
-	if wasPending {
+
+	op, _ := decode(data) // This process has encoded the data.
+	if future := p.take(op); future != nil {
 		future.resolve(nil, translate(p.ctx, err))
+		p.releaseTaken()
 	}
 }
 
 func (p *proposals) failAll() {
+	defer p.releaseTaken()
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for future := p.futures.first; future != nil; future = p.futures.first {
 		p.futures.remove(future)
+		p.taken.add(future.reserved)
 		future.resolve(nil, ErrStopped)
 	}
 }

@@ -132,6 +132,32 @@ func TestRemoveRaftReleasesSubmittersThatWaitForAnotherRaft(t *testing.T) {
 	c.submit("continues")
 }
 
+func TestEveryOutcomeOfACommandReturnsItsCapacity(t *testing.T) {
+	c := newCluster(t, 2, 1, calm).createAll()
+	n := c.nodes[0]
+	c.grow()
+	shared := n.mainDisk().budget
+	isUnused := func() bool {
+		shared.mu.Lock()
+		defer shared.mu.Unlock()
+		return shared.usage == usage{}
+	}
+
+	c.submit("applied")
+	c.until(isUnused)
+
+	c.equal(errors.Is(errorOf(n.Submit(testID, make([]byte, 3*MB))), raftyard.ErrTooLarge), true)
+	c.until(isUnused)
+
+	c.nodes[1].Stop()
+	pending := n.Submit(testID, []byte("cannot commit"))
+	c.equal(isUnused(), false)
+
+	c.must(n.RemoveRaft(testID))
+	c.equal(errorOf(pending), ErrStopped)
+	c.until(isUnused)
+}
+
 func TestSubmitRetriesWhenTheLibraryIsOverloaded(t *testing.T) {
 	c := newCluster(t, 1, 1, calm, func(config *Config) { config.Options["proposals_max"] = "1" })
 	n, futures := c.createAll().leader(), make([]*Future, 50)
