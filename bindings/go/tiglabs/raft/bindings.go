@@ -89,7 +89,7 @@ func (b *bindings) replace(next knownLogs) error {
 		return nil
 	}
 
-	err := b.replica.disk.registry.journal.setLingering(b.name(), next, b.replica.linger())
+	err := b.replica.disk.registry.journal.set(b.name(), next)
 	if err == nil {
 		b.stored.Store(&next)
 	}
@@ -101,7 +101,7 @@ func (b *bindings) update(status raftyard.GroupStatus, isTick bool) error {
 	r := b.replica
 	isNew := b.published.Load() != status.Replica
 	if isNew {
-		r.host.ledger.recordReplica(r.config.ID, r.disk.id, status.Replica, r.linger())
+		r.host.ledger.recordReplica(r.config.ID, r.disk.id, status.Replica)
 		b.published.Store(status.Replica)
 	}
 

@@ -149,7 +149,7 @@ func (o opening) startEmpty() error {
 	if err := o.slot.delete(o.host.ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(o.slot.bind("", o.proposals.nonce|1, o.linger()), o.bindings.load()); err != nil {
+	if err := errors.Join(o.slot.bind("", o.proposals.nonce|1), o.bindings.load()); err != nil {
 		return err
 	}
 

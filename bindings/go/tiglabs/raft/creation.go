@@ -12,27 +12,11 @@ import (
 	"raftyard/tiglabs/raft/internal/layout"
 )
 
-const (
-	// campaignPause is the first pause between the campaigns of a new raft's first leader.
-	campaignPause = 10 * time.Millisecond
-
-	// Each call of CreateRaft within burstWindow adds lingerPerRaft to the time for which a journal collects changes.
-	burstWindow   = 2 * time.Second
-	lingerPerRaft = 10 * time.Millisecond
-	lingerMax     = 150 * time.Millisecond
-)
+// campaignPause is the first pause between the campaigns of a new raft's first leader.
+const campaignPause = 10 * time.Millisecond
 
 var errLostLog = errors.New("an earlier log of this member may have been lost, so a leader must replace the member; " +
 	"start a majority of the other members, or call RemoveRaftForce for this node on them")
-
-// linger returns how long a change of the lifecycle waits for other changes of a journal. A fast disk would otherwise
-// sync each change of a burst separately. A new raft waits about four times, all within its first election timeout.
-func (r *replica) linger() time.Duration {
-	if !r.isInBackground {
-		return 0
-	}
-	return min(time.Duration(r.host.burst.Load())*lingerPerRaft, lingerMax, r.host.config.electionTimeout()/10)
-}
 
 // createGroup makes one attempt to give an empty replica its group.
 func createGroup(r *replica) error {

@@ -58,6 +58,21 @@ func TestConsecutiveNewRaftsShareAWriteAndStartOnlyAfterIt(t *testing.T) {
 	c.equal(len(records), count)
 }
 
+func TestOnlyTheRecordsOfARunningRaftWaitForOtherChanges(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments).createAll()
+	n := c.nodes[0]
+	h := n.host.(*host)
+	h.burst.Add(1)
+	records := n.mainDisk().registry.journal
+
+	c.equal(records.lingerFor(recordName(testID, logsSuffix)) > 0, true)
+	c.equal(h.ledger.journal.lingerFor(recordName(testID, raftSuffix)) > 0, true)
+	c.equal(h.ledger.journal.lingerFor(recordName(testID, peerSuffix)) > 0, false)
+
+	c.must(n.RemoveRaft(testID))
+	c.equal(records.lingerFor(recordName(testID, logsSuffix)) > 0, false)
+}
+
 func TestNoFileAppearsInTheDirectoryAfterRemoveRaft(t *testing.T) {
 	callers := map[string]func(remove func()){
 		"goroutine": func(remove func()) { remove() },

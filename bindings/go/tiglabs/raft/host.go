@@ -17,8 +17,15 @@ import (
 	"raftyard/tiglabs/raft/logger"
 )
 
-// stopTimeout is how long Stop waits for calls to the state machines.
-const stopTimeout = 10 * time.Second
+const (
+	// stopTimeout is how long Stop waits for calls to the state machines.
+	stopTimeout = 10 * time.Second
+
+	// Each call of CreateRaft within burstWindow adds lingerPerRaft to the time for which a journal collects changes.
+	burstWindow   = 2 * time.Second
+	lingerPerRaft = 10 * time.Millisecond
+	lingerMax     = 150 * time.Millisecond
+)
 
 // host owns the parts of a server that its disks share.
 type host struct {
@@ -66,8 +73,8 @@ func openHost(config Config) (_ backend, err error) {
 		return nil, err
 	}
 
-	h := &host{config: config, stopTimeout: stopTimeout, ledger: &ledger{dir: filepath.Join(config.DataDir, "ledger")}}
-	h.isTemporary = isTemporary
+	h := &host{config: config, stopTimeout: stopTimeout, isTemporary: isTemporary}
+	h.ledger = &ledger{dir: filepath.Join(config.DataDir, "ledger"), linger: h.linger}
 	h.spool = raftyard.Spool
 	h.ctx, h.cancel = context.WithCancelCause(context.Background())
 	h.disks = disks{host: h, byHome: map[string]*diskUse{}}
@@ -166,6 +173,15 @@ func (h *host) create(config RaftConfig) error {
 		(&lifecycle{replica: r}).run(opened)
 	}()
 	return <-opened
+}
+
+// linger returns how long a change of a raft's record may wait for other changes. A fast disk would otherwise sync each
+// change of a burst separately. A new raft waits about four times, all within its first election timeout.
+func (h *host) linger(raft uint64) time.Duration {
+	if r := h.replica(raft); r == nil || !r.isInBackground.Load() {
+		return 0
+	}
+	return min(time.Duration(h.burst.Load())*lingerPerRaft, lingerMax, h.config.electionTimeout()/10)
 }
 
 func (h *host) find(id uint64) instance {

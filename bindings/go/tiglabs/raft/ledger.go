@@ -39,6 +39,8 @@ var ledgerSuffixes = []string{raftSuffix, homeSuffix, peerSuffix}
 type ledger struct {
 	dir     string
 	journal *recordJournal
+	// linger is passed to the journal.
+	linger func(raft uint64) time.Duration
 	// installation is a random number that lasts as long as the ledger is complete.
 	installation uint64
 	isBroken     atomic.Bool
@@ -83,6 +85,8 @@ func (l *ledger) load() (err error) {
 	if l.journal, err = openJournal(l.dir, ledgerSuffixes...); isAny(err, errCorruptJournal) {
 		err = fmt.Errorf("%w; delete it before that restart", err)
 	}
+	l.journal.linger = l.linger
+
 	err = errors.Join(
 		err,
 		eachRecord(l.journal, raftSuffix, func(id uint64, entry ledgerEntry) { l.rafts.Store(id, entry) }),
@@ -133,8 +137,8 @@ func (l *ledger) entry(raft uint64) ledgerEntry {
 func (l *ledger) assume(raft uint64, entry ledgerEntry) { l.rafts.LoadOrStore(raft, entry) }
 
 // recordReplica must return before any peer learns that the log has the replica.
-func (l *ledger) recordReplica(raft, log, replica uint64, linger time.Duration) {
-	l.update(raft, linger, func(entry *ledgerEntry) {
+func (l *ledger) recordReplica(raft, log, replica uint64) {
+	l.update(raft, func(entry *ledgerEntry) {
 		entry.Log = log
 		entry.Highest = max(entry.Highest, replica)
 	})
@@ -142,7 +146,7 @@ func (l *ledger) recordReplica(raft, log, replica uint64, linger time.Duration) 
 
 // recordDeletion keeps the entry's log if the raft has moved to another disk.
 func (l *ledger) recordDeletion(raft, log, replica uint64) {
-	l.update(raft, 0, func(entry *ledgerEntry) {
+	l.update(raft, func(entry *ledgerEntry) {
 		if entry.Log == log {
 			entry.Log = 0
 		}
@@ -150,12 +154,12 @@ func (l *ledger) recordDeletion(raft, log, replica uint64) {
 	})
 }
 
-func (l *ledger) update(raft uint64, linger time.Duration, change func(*ledgerEntry)) {
+func (l *ledger) update(raft uint64, change func(*ledgerEntry)) {
 	defer l.startChange(&l.raftLocks[raft%ledgerWritesMax])()
 
 	entry := l.entry(raft)
 	if change(&entry); entry != l.entry(raft) {
-		l.write(recordName(raft, raftSuffix), entry, linger)
+		l.write(recordName(raft, raftSuffix), entry)
 		l.rafts.Store(raft, entry)
 	}
 }
@@ -165,7 +169,7 @@ func (l *ledger) recordHome(log uint64, home string) {
 	defer l.startChange(&l.otherLock)()
 
 	if stored, _ := l.homes.Load(log); stored != home {
-		l.write(recordName(log, homeSuffix), home, 0)
+		l.write(recordName(log, homeSuffix), home)
 		l.homes.Store(log, home)
 	}
 }
@@ -184,7 +188,7 @@ func (l *ledger) recordPeer(peer, installation uint64) {
 	defer l.startChange(&l.otherLock)()
 
 	if _, isKnown := l.peers.Load(peer); !isKnown {
-		l.write(recordName(peer, peerSuffix), installation, 0)
+		l.write(recordName(peer, peerSuffix), installation)
 		l.peers.Store(peer, installation)
 	}
 }
@@ -200,12 +204,12 @@ func (l *ledger) startChange(record *sync.Mutex) (finish func()) {
 	}
 }
 
-func (l *ledger) write(name string, value any, linger time.Duration) {
+func (l *ledger) write(name string, value any) {
 	if l.isAbandoned() {
 		return
 	}
 
-	if err := within(ledgerTimeout, func() error { return l.journal.setLingering(name, value, linger) }); err != nil {
+	if err := within(ledgerTimeout, func() error { return l.journal.set(name, value) }); err != nil {
 		l.abandon(err)
 	}
 }

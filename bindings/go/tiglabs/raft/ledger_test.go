@@ -27,11 +27,11 @@ func TestStalledWriteOfTheLedgerDoesNotDelayAnotherRaft(t *testing.T) {
 
 	entered := make(chan struct{})
 	stalled.Go(func() {
-		l.update(1, 0, func(*ledgerEntry) { close(entered); <-gate })
+		l.update(1, func(*ledgerEntry) { close(entered); <-gate })
 	})
 	<-entered
 
-	go l.recordReplica(2, 10, 1, 0)
+	go l.recordReplica(2, 10, 1)
 	c.until(func() bool { return l.entry(2) == ledgerEntry{Log: 10, Highest: 1} })
 }
 
@@ -41,7 +41,7 @@ func TestConcurrentChangesOfTheLedgerAreAllStored(t *testing.T) {
 
 	var changes sync.WaitGroup
 	for i := range uint64(16) {
-		changes.Go(func() { l.update(i%2, 0, func(entry *ledgerEntry) { entry.Highest++ }) })
+		changes.Go(func() { l.update(i%2, func(entry *ledgerEntry) { entry.Highest++ }) })
 	}
 	changes.Wait()
 
@@ -55,12 +55,12 @@ func TestChangeOfTheLedgerIsSkippedOnlyAfterTheInstallationWasDeleted(t *testing
 	l := c.openLedger(t.TempDir())
 	c.must(l.journal.file.Close())
 
-	go l.recordReplica(1, 10, 1, 0)
+	go l.recordReplica(1, 10, 1)
 	for !l.isBroken.Load() {
 		runtime.Gosched()
 	}
 
-	l.recordReplica(2, 10, 1, 0)
+	l.recordReplica(2, 10, 1)
 	c.equal(oldDir(l.dir).has(installationName), false)
 	c.until(func() bool { return l.entry(1).Highest == 1 })
 }

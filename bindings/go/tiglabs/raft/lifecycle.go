@@ -53,8 +53,8 @@ func (l *lifecycle) run(opened chan<- error) {
 		}
 		return
 	}
+	l.isInBackground.Store(true)
 	opened <- nil
-	l.isInBackground = true
 
 	opening{l.replica, l.slot}.resume()
 	l.adopt()

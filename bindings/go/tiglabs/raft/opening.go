@@ -68,7 +68,7 @@ func (o opening) claim() (exists, adopts bool, err error) {
 		return false, false, err
 	}
 	if exists && matches {
-		return true, false, o.slot.bind(o.dir, o.slot.Token, o.linger())
+		return true, false, o.slot.bind(o.dir, o.slot.Token)
 	}
 	if matches && oldDir(o.dir).has(voteName) {
 		o.unlinkedToken = o.slot.Token
@@ -120,7 +120,7 @@ func (o opening) link() error {
 
 	// The application may have renamed the directory since CreateRaft has returned.
 	dir := currentPath(o.unlinkedDir)
-	if err := o.slot.bindNew(dir, o.unlinkedToken, o.linger()); err != nil {
+	if err := o.slot.bindNew(dir, o.unlinkedToken); err != nil {
 		return err
 	}
 	if err := oldDir(dir).fence(); err != nil {
@@ -153,7 +153,7 @@ func (o opening) startAdoption(exists, hasOldLog bool) error {
 
 	mayVote := o.host.config.AdoptLogs && o.dir != "" && !o.slot.WasDeleted || files.has(voteName)
 	if !exists && (hasOldLog || mayVote) {
-		if err := o.slot.bindNew(o.dir, o.unlinkedToken, o.linger()); err != nil {
+		if err := o.slot.bindNew(o.dir, o.unlinkedToken); err != nil {
 			return err
 		}
 		o.unlinkedToken = 0

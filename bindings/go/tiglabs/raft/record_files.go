@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
@@ -48,11 +47,7 @@ func importRecordFiles(dir string, suffixes []string, records recordSet) (names 
 	}
 
 	for _, file := range files {
-		isRecord := slices.ContainsFunc(suffixes, func(suffix string) bool {
-			_, matches := recordID(file.Name(), suffix)
-			return matches
-		})
-		if !isRecord {
+		if _, isRecord := recordID(file.Name(), suffixes...); !isRecord {
 			continue
 		}
 

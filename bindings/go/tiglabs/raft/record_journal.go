@@ -42,6 +42,8 @@ type recordJournal struct {
 	dir string
 	// syncData is syscall.Fdatasync, except in tests.
 	syncData func(fd int) error
+	// linger, if set, returns how long a change of a raft's record waits for further changes to join its write.
+	linger func(raft uint64) time.Duration
 
 	mu sync.Mutex
 	// records has only durable changes.
@@ -145,10 +147,7 @@ func (j *recordJournal) ids(suffix string) (ids []uint64) {
 }
 
 // set returns once the record is durable. The value nil deletes it. After an error, a restart may find either version.
-func (j *recordJournal) set(name string, value any) error { return j.setLingering(name, value, 0) }
-
-// setLingering is like set, but lets further changes join the write for up to that time.
-func (j *recordJournal) setLingering(name string, value any, linger time.Duration) error {
+func (j *recordJournal) set(name string, value any) error {
 	text, err := json.Marshal(value)
 	if err != nil {
 		return err
@@ -162,7 +161,7 @@ func (j *recordJournal) setLingering(name string, value any, linger time.Duratio
 	batch.changes[name] = text
 	j.mu.Unlock()
 
-	if linger > 0 {
+	if linger := j.lingerFor(name); linger > 0 {
 		waitFor(batch.done, linger)
 	}
 
@@ -175,6 +174,14 @@ func (j *recordJournal) setLingering(name string, value any, linger time.Duratio
 		<-j.writing
 	}
 	return batch.err
+}
+
+func (j *recordJournal) lingerFor(name string) time.Duration {
+	raft, belongsToRaft := recordID(name, recordSuffix, logsSuffix, raftSuffix)
+	if !belongsToRaft || j.linger == nil {
+		return 0
+	}
+	return j.linger(raft)
 }
 
 func (j *recordJournal) commit(batch *journalBatch) {
@@ -302,10 +309,11 @@ func decodeLine(line []byte) (records recordSet, isIntact bool) {
 
 func recordName(id uint64, suffix string) string { return fmt.Sprint(id, suffix) }
 
-func recordID(name, suffix string) (id uint64, matches bool) {
-	digits, hasSuffix := strings.CutSuffix(name, suffix)
-	id, err := strconv.ParseUint(digits, 10, 64)
-	return id, hasSuffix && err == nil
+// recordID reverses recordName for any of the suffixes.
+func recordID(name string, suffixes ...string) (id uint64, matches bool) {
+	suffix := filepath.Ext(name)
+	id, err := strconv.ParseUint(strings.TrimSuffix(name, suffix), 10, 64)
+	return id, err == nil && slices.Contains(suffixes, suffix)
 }
 
 // eachRecord visits the intact records with a suffix, and returns an error if any other record has that suffix.

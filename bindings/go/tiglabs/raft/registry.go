@@ -91,6 +91,7 @@ func openRegistry(d *disk) (*registry, error) {
 	if g.journal, err = openJournal(g.dir, registrySuffixes...); err != nil {
 		return nil, err
 	}
+	g.journal.linger = d.host.linger
 
 	// An unreadable record is reported when its raft is used.
 	eachRecord(g.journal, recordSuffix, func(id uint64, stored record) {
@@ -243,18 +244,18 @@ func (s *slot) check(ctx context.Context, dir string) (exists, matches bool, err
 }
 
 // bindNew is bind for a replica without a group.
-func (s *slot) bindNew(dir string, token uint64, linger time.Duration) error {
+func (s *slot) bindNew(dir string, token uint64) error {
 	if token == s.Token && dir != "" {
 		// An earlier process may have been killed before it synced the marker's name.
 		if err := syncDir(dir); err != nil {
 			return err
 		}
 	}
-	return s.bind(dir, token, linger)
+	return s.bind(dir, token)
 }
 
 // bind writes the record before the marker, and both before the group is created.
-func (s *slot) bind(dir string, token uint64, linger time.Duration) error {
+func (s *slot) bind(dir string, token uint64) error {
 	next := record{Token: token, Dir: dir, Device: deviceOf(dir), WasDeleted: s.WasDeleted, Home: s.disk.home}
 	if !layout.IsPlain(s.disk.id) {
 		next.Log = s.disk.id
@@ -262,7 +263,7 @@ func (s *slot) bind(dir string, token uint64, linger time.Duration) error {
 
 	if next != s.record {
 		// A raft whose disk is full must still open after its paths or its device number have changed.
-		err := s.store(next, linger)
+		err := s.store(next)
 		if err != nil && (token != s.Token || !isAny(err, syscall.ENOSPC, syscall.EDQUOT)) {
 			return err
 		}
@@ -274,9 +275,9 @@ func (s *slot) bind(dir string, token uint64, linger time.Duration) error {
 	return s.marker.start(filepath.Join(dir, markerName))
 }
 
-func (s *slot) store(next record, linger time.Duration) error {
+func (s *slot) store(next record) error {
 	start := time.Now()
-	if err := s.journal.setLingering(s.name(recordSuffix), next, linger); err != nil || next.Dir == "" {
+	if err := s.journal.set(s.name(recordSuffix), next); err != nil || next.Dir == "" {
 		return err
 	}
 

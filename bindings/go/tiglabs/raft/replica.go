@@ -63,8 +63,8 @@ type replica struct {
 	unlinkedDir *os.File
 	// linking is locked while the lifecycle writes the files of a new replica.
 	linking sync.Mutex
-	// isInBackground is set once CreateRaft has returned. Only the lifecycle uses it.
-	isInBackground bool
+	// isInBackground is set once CreateRaft has returned.
+	isInBackground atomic.Bool
 
 	// These channels wake the lifecycle.
 	changed, ticks chan struct{}
