@@ -377,13 +377,3 @@ func changedNodes(nodes []uint64, entry proto.Entry) []uint64 {
 	}
 	return nodes
 }
-
-func envelopeOf(entry proto.Entry) []byte {
-	if entry.Type != proto.EntryConfChange {
-		return encodeCommand(entry.Data)
-	}
-
-	var change proto.ConfChange
-	change.Decode(entry.Data)
-	return encodeChange(&change)
-}

@@ -77,9 +77,9 @@ func (d *disk) open() error {
 	}
 
 	logger.Info("the log in %s is open; the library calls it node %d", d.home, d.id)
-	return d.node.HandleCalls(d.ctx, func(from uint64, data []byte) []byte {
-		return serveCall(d.host, layout.Server(from), data)
-	})
+
+	// The only calls between logs are the greetings of contacts, whose replies have no content.
+	return d.node.HandleCalls(d.ctx, func(uint64, []byte) []byte { return nil })
 }
 
 func (d *disk) isOutsideDataDir() bool { return layout.IsDiskHome(d.home) }

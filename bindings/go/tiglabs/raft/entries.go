@@ -46,7 +46,7 @@ func (r *replica) readEntries(first, end, bytesMax uint64) (entries []*proto.Ent
 		}
 
 		for _, raw := range stored {
-			entry, err := entryOf(raw)
+			entry, err := oldEntry(raw.Index, raw.Term, payload(raw))
 			if err != nil {
 				return nil, false, err
 			}
@@ -56,22 +56,11 @@ func (r *replica) readEntries(first, end, bytesMax uint64) (entries []*proto.Ent
 				return entries, false, nil
 			}
 
-			entries = append(entries, entry)
+			entries = append(entries, &entry)
 			next = entry.Index + 1
 		}
 	}
 	return entries, false, nil
-}
-
-func entryOf(raw raftyard.Entry) (*proto.Entry, error) {
-	op, err := decode(payload(raw))
-	entry := &proto.Entry{Term: raw.Term, Index: raw.Index, Data: op.command}
-
-	if op.change != nil {
-		entry.Type = proto.EntryConfChange
-		entry.Data = op.change.Encode()
-	}
-	return entry, err
 }
 
 // readLog returns at least one entry. It waits for the library to learn that the entry at first has been applied.

@@ -67,3 +67,25 @@ func payload(entry raftyard.Entry) []byte {
 	}
 	return entry.Command
 }
+
+// envelopeOf converts an entry of tiglabs/raft.
+func envelopeOf(entry proto.Entry) []byte {
+	if entry.Type != proto.EntryConfChange {
+		return encodeCommand(entry.Data)
+	}
+
+	var change proto.ConfChange
+	change.Decode(entry.Data)
+	return encodeChange(&change)
+}
+
+// oldEntry reverses envelopeOf.
+func oldEntry(index, term uint64, envelope []byte) (proto.Entry, error) {
+	op, err := decode(envelope)
+	entry := proto.Entry{Index: index, Term: term, Data: op.command}
+	if op.change != nil {
+		entry.Type = proto.EntryConfChange
+		entry.Data = op.change.Encode()
+	}
+	return entry, err
+}

@@ -225,14 +225,3 @@ func checkMembers(members []raftyard.Member, pendingChanges int) error {
 	}
 	return nil
 }
-
-// oldEntry reverses envelopeOf.
-func oldEntry(index, term uint64, envelope []byte) (proto.Entry, error) {
-	op, err := decode(envelope)
-	entry := proto.Entry{Index: index, Term: term, Data: op.command}
-	if op.change != nil {
-		entry.Type = proto.EntryConfChange
-		entry.Data = op.change.Encode()
-	}
-	return entry, err
-}

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
 
@@ -108,16 +109,7 @@ func writeJSON(path string, value any) error {
 }
 
 // readJSON leaves value unchanged if the file is missing.
-func readJSON(path string, value any) error {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return ignoreMissing(err)
-	}
-	if err := json.Unmarshal(text, value); err != nil {
-		return fmt.Errorf("%s is corrupt; restore it, or replace this replica: %w", path, err)
-	}
-	return nil
-}
+func readJSON(path string, value any) error { return ignoreMissing(layout.ReadJSON(path, value)) }
 
 func ignoreMissing(err error) error {
 	if errors.Is(err, fs.ErrNotExist) {

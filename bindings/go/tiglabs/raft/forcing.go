@@ -7,7 +7,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"math"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -79,10 +78,10 @@ func (f *forcing) record(node, highest uint64) {
 	}
 
 	var err error
-	if path := filepath.Join(r.dir, abandonedName); r.peers.hasAbandoned() {
-		err = writeJSON(path, r.peers.listAbandoned())
+	if r.peers.hasAbandoned() {
+		err = writeJSON(filepath.Join(r.dir, abandonedName), r.peers.listAbandoned())
 	} else {
-		err = errors.Join(ignoreMissing(os.Remove(path)), syncDir(r.dir))
+		err = removeFiles(r.dir, abandonedName)
 	}
 	if err != nil {
 		logger.Error("raft %d: the forced removal of node %d was not stored; check the members after a restart: %v", r.config.ID, node, err)

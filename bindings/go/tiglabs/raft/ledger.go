@@ -3,8 +3,6 @@
 package raft
 
 import (
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -12,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 )
 
@@ -74,9 +73,7 @@ func (l *ledger) open() {
 }
 
 func (l *ledger) load() (err error) {
-	if err := binary.Read(rand.Reader, binary.BigEndian, &l.installation); err != nil {
-		return err
-	}
+	l.installation = layout.Random()
 	if err := ownDir(l.dir); err != nil {
 		return err
 	}

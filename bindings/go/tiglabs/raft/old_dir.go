@@ -17,8 +17,7 @@ import (
 const (
 	// voteName is the file with the replica's storedVote.
 	voteName = markerName + ".adoption"
-	// fetchedPrefix starts the name of each file with old entries that the replica has fetched from a peer. Earlier
-	// builds had only one such file, with exactly this name.
+	// fetchedPrefix starts the name of each file with old entries that the replica has fetched from a peer.
 	fetchedPrefix = markerName + ".entries"
 	// fenceName is an empty file that keeps tiglabs/raft from starting on outdated files, or on an empty log. That
 	// library mistakes the name for that of its last segment, and then fails to open the segment.
@@ -71,12 +70,7 @@ func (d oldDir) complete(log *oldlog.Log, end oldlog.Position) (*oldlog.Log, err
 		return log, nil
 	}
 
-	name := fetchedName(end)
-	if !d.has(name) {
-		name = fetchedPrefix
-	}
-
-	log, err := log.Overlay(d.path(name))
+	log, err := log.Overlay(d.path(fetchedName(end)))
 	if err == nil && !log.Contains(end) {
 		return nil, errOldLogDeleted
 	}

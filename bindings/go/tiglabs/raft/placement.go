@@ -81,11 +81,8 @@ func prepareHome(home string, server uint64) (uint64, error) {
 	}
 
 	if len(files) == 0 {
-		id, err := layout.NewID(server)
-		if err == nil {
-			err = makeDir(home)
-		}
-		if err != nil || layout.IsPlain(id) {
+		id := layout.NewID(server)
+		if err := makeDir(home); err != nil || layout.IsPlain(id) {
 			return id, err
 		}
 		return id, writeJSON(filepath.Join(home, layout.IDName), layout.NewIdentity(id))

@@ -4,8 +4,6 @@ package raft
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"fmt"
 	"os"
 	"runtime/debug"
@@ -15,6 +13,7 @@ import (
 
 	"raftyard"
 	"raftyard/tiglabs/raft/internal/handle"
+	"raftyard/tiglabs/raft/internal/layout"
 	"raftyard/tiglabs/raft/logger"
 	"raftyard/tiglabs/raft/proto"
 	"raftyard/tiglabs/raft/storage"
@@ -87,11 +86,6 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 		return nil, fmt.Errorf("raft %d: a durable log needs a directory; %s", config.ID, setDataDir)
 	}
 
-	var nonce uint64
-	if err := binary.Read(rand.Reader, binary.BigEndian, &nonce); err != nil {
-		return nil, err
-	}
-
 	var err error
 	if r.disk, r.releaseDisk, err = h.disks.acquireFor(r.dir, &config); err != nil {
 		return nil, err
@@ -102,7 +96,7 @@ func newReplica(h *host, config RaftConfig) (*replica, error) {
 
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.proposals = proposals{
-		ctx: r.ctx, group: r.group.Group, nonce: nonce,
+		ctx: r.ctx, group: r.group.Group, nonce: layout.Random(),
 		own: budget{countMax: h.config.AppBufferSize, bytesMax: raftBytesMax}, shared: r.disk.budget,
 	}
 	r.machine = machine{replica: r, app: config.StateMachine, tail: r.disk.registry.tail(config.ID)}

@@ -87,7 +87,6 @@ func resign(r *replica, status raftyard.GroupStatus) uint64 {
 			continue
 		}
 
-		// A server that does not know this call does not know callChange either.
 		if reply, _ := call(r.host, peer.Node, callProbe, status.Group, 0); reply == replyYes && r.handOver(ctx, peer.Node) == nil {
 			return peer.Node
 		}

@@ -39,12 +39,16 @@ func Placeholder(server uint64) uint64 {
 func IsPlaceholder(log uint64) bool { return log>>32 == idPrefix<<20 }
 
 // NewID returns the id for a new log. If an id repeats, the peers that know the earlier log reject the new log.
-func NewID(server uint64) (uint64, error) {
+func NewID(server uint64) uint64 {
 	if IsWide(server) {
-		return server, nil
+		return server
 	}
+	return Placeholder(server) | (Random()%tagMax+1)<<32
+}
 
-	var random uint64
-	err := binary.Read(rand.Reader, binary.BigEndian, &random)
-	return Placeholder(server) | (random%tagMax+1)<<32, err
+// Random returns a number that no other process or installation is likely to choose.
+func Random() uint64 {
+	var bytes [8]byte
+	rand.Read(bytes[:]) // This never fails.
+	return binary.BigEndian.Uint64(bytes[:])
 }

@@ -38,6 +38,15 @@ type Identity struct {
 
 const notice = `"not corrupt: this log needs Raftyard 0.2.0 or later"`
 
+// UnmarshalJSON also sets Log for a file of release 0.1.5.
+func (i *Identity) UnmarshalJSON(text []byte) error {
+	type fields Identity
+	if err := json.Unmarshal(text, (*fields)(i)); err != nil || string(i.ID) == notice {
+		return err
+	}
+	return json.Unmarshal(i.ID, &i.Log)
+}
+
 // NewIdentity returns the Identity of a log.
 func NewIdentity(log uint64) Identity {
 	if IsPlain(log) {
@@ -49,7 +58,7 @@ func NewIdentity(log uint64) Identity {
 // IsUpgraded reports whether release 0.1.5 rejects a home.
 func IsUpgraded(home string) bool {
 	var identity Identity
-	return readJSON(filepath.Join(home, IDName), &identity) == nil && string(identity.ID) == notice
+	return ReadJSON(filepath.Join(home, IDName), &identity) == nil && string(identity.ID) == notice
 }
 
 const homeFormat = "node-%d-%016x"
@@ -75,14 +84,9 @@ func ReadID(home string) (uint64, error) {
 	}
 
 	var identity Identity
-	err := readJSON(filepath.Join(home, IDName), &identity)
+	err := ReadJSON(filepath.Join(home, IDName), &identity)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
-	}
-	if err == nil && string(identity.ID) != notice {
-		var old struct{ ID uint64 }
-		err = readJSON(filepath.Join(home, IDName), &old)
-		return old.ID, err
 	}
 	return identity.Log, err
 }
@@ -93,7 +97,7 @@ func Find(dir, dataDir string) (home string, log uint64, err error) {
 		Log  uint64
 		Home string
 	}
-	if err := readJSON(filepath.Join(dir, MarkerName), &marker); errors.Is(err, fs.ErrNotExist) {
+	if err := ReadJSON(filepath.Join(dir, MarkerName), &marker); errors.Is(err, fs.ErrNotExist) {
 		return "", 0, ErrNoMarker
 	} else if err != nil {
 		return "", 0, err
@@ -139,14 +143,15 @@ func homesAbove(dir, name string) (homes []string) {
 	}
 }
 
-func readJSON(path string, value any) error {
+// ReadJSON names the file and a remedy if the content is invalid.
+func ReadJSON(path string, value any) error {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
 
 	if err := json.Unmarshal(text, value); err != nil {
-		return fmt.Errorf("%s is corrupt; restore it, or replace its replicas: %w", path, err)
+		return fmt.Errorf("%s is corrupt; restore it, or replace the replicas that use it: %w", path, err)
 	}
 	return nil
 }
