@@ -6,13 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"syscall"
 
 	"raftyard/tiglabs/raft/internal/oldlog"
 )
-
-// writeAccess is W_OK of access(2).
-const writeAccess = 2
 
 func checkLogs(roots []string, report func(DirReport)) error {
 	results := tally{report: report}
@@ -53,16 +49,4 @@ func checkOldDir(dir oldDir) (summary string, err error) {
 
 func describeLog(state oldlog.State, last uint64) string {
 	return fmt.Sprintf("%d entries after index %d, commit index %d", last-state.Base.Index, state.Base.Index, state.Commit)
-}
-
-func (d oldDir) checkWritable() error {
-	if err := syscall.Access(string(d), writeAccess); err != nil {
-		return fmt.Errorf("%w; make the directory writable", err)
-	}
-
-	var disk syscall.Statfs_t
-	if err := syscall.Statfs(string(d), &disk); err == nil && disk.Blocks > 0 && disk.Bavail == 0 {
-		return fmt.Errorf("its disk is full (%w); free some space", syscall.ENOSPC)
-	}
-	return nil
 }

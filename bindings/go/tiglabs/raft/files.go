@@ -18,7 +18,11 @@ import (
 	"raftyard/tiglabs/raft/logger"
 )
 
-const privateMode = 0o700
+const (
+	privateMode = 0o700
+	// unnamedFile is O_TMPFILE of open(2).
+	unnamedFile = 0x400000 | syscall.O_DIRECTORY
+)
 
 // replaceFile writes a file atomically and durably. It also reports the write errors that produce ignores.
 func replaceFile(path string, produce func(*bufio.Writer) error) error {
@@ -134,6 +138,23 @@ func currentPath(file *os.File) string {
 		}
 	}
 	return file.Name()
+}
+
+// hasSpace tries a write if only reserved blocks are left. Whether this process may use them depends on its user, its
+// groups and its capabilities, and the filesystem keeps some of them for itself.
+func hasSpace(dir string, disk syscall.Statfs_t) bool {
+	if disk.Blocks == 0 || disk.Bavail > 0 {
+		return true
+	}
+
+	probe, err := os.OpenFile(dir, os.O_WRONLY|unnamedFile, 0o600)
+	if err != nil {
+		return false
+	}
+	defer probe.Close()
+
+	_, err = probe.Write(make([]byte, disk.Bsize))
+	return err == nil
 }
 
 // deviceOf returns the filesystem of a path, or of its closest ancestor that exists.

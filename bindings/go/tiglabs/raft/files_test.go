@@ -39,6 +39,18 @@ func TestDirectoriesArePrivate(t *testing.T) {
 	expectPrivate(own...)
 }
 
+func TestReservedBlocksCountAsSpaceIfThisProcessCanUseThem(t *testing.T) {
+	c := newCluster(t, 0, 0)
+	dir := t.TempDir()
+	onlyReserved := syscall.Statfs_t{Bsize: 4096, Blocks: 100, Bfree: 5}
+
+	c.equal(hasSpace(dir, onlyReserved), true)
+	c.equal(hasSpace(filepath.Join(dir, "rejects writes"), onlyReserved), false)
+
+	files, err := os.ReadDir(dir)
+	c.equal([]any{len(files), err}, []any{0, nil})
+}
+
 // A sync has no visible effect, so this test watches for the open that precedes it.
 func TestNewReplicaSyncsTheParentOfItsDirectory(t *testing.T) {
 	c := newCluster(t, 1, 1)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 
 	"raftyard/tiglabs/raft/internal/agreement"
 	"raftyard/tiglabs/raft/internal/oldlog"
@@ -101,6 +102,18 @@ func (d oldDir) removeAdoption() error {
 		}
 	}
 	return d.remove(names...)
+}
+
+func (d oldDir) checkWritable() error {
+	if err := syscall.Access(string(d), mayCreateFiles); err != nil {
+		return fmt.Errorf("%w; make the directory writable", err)
+	}
+
+	var disk syscall.Statfs_t
+	if err := syscall.Statfs(string(d), &disk); err == nil && !hasSpace(string(d), disk) {
+		return fmt.Errorf("its disk is full (%w); free some space", syscall.ENOSPC)
+	}
+	return nil
 }
 
 func (d oldDir) fence() error {
