@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"syscall"
 	"time"
 
 	"raftyard"
@@ -17,6 +18,15 @@ const campaignPause = 10 * time.Millisecond
 
 var errLostLog = errors.New("an earlier log of this member may have been lost, so a leader must replace the member; " +
 	"start a majority of the other members, or call RemoveRaftForce for this node on them")
+
+// isPermanent reports whether the application must learn that a creation has failed, as it would in tiglabs/raft. A
+// shortage may end without its help. A sync that the disk has failed must not be repeated.
+func isPermanent(err error) bool {
+	_, isFileError := errors.AsType[syscall.Errno](err)
+	isShortage := isAny(err, syscall.ENOSPC, syscall.EDQUOT, syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM)
+
+	return isFileError && !isShortage || isAny(err, syscall.EIO)
+}
 
 // createGroup makes one attempt to give an empty replica its group.
 func createGroup(r *replica) error {

@@ -118,7 +118,7 @@ func TestNewReplicaFollowsItsRenamedDirectory(t *testing.T) {
 }
 
 func TestNewReplicaWaitsForSpaceButStopsAfterAFailedSync(t *testing.T) {
-	for _, fault := range []error{syscall.ENOSPC, syscall.EIO} {
+	for _, fault := range []error{syscall.ENOSPC, syscall.EIO, syscall.EROFS} {
 		t.Run(fault.Error(), func(t *testing.T) {
 			c := newCluster(t, 1, 1, smallSegments)
 			n := c.nodes[0]
@@ -143,6 +143,18 @@ func TestNewReplicaWaitsForSpaceButStopsAfterAFailedSync(t *testing.T) {
 			c.equal([]bool{errors.Is(n.journal.state().fatal.Err, fault), n.hasLog()}, []bool{true, false})
 		})
 	}
+}
+
+func TestNewReplicaWhoseDirectoryWasDeletedIsReported(t *testing.T) {
+	c := newCluster(t, 1, 1, smallSegments)
+	n := c.nodes[0]
+	resume := c.createWithStalledRecord(n)
+
+	c.must(os.RemoveAll(n.dir))
+	resume()
+
+	c.until(func() bool { return n.journal.state().fatal != nil })
+	c.equal([]bool{errors.Is(n.journal.state().fatal.Err, os.ErrNotExist), n.hasLog()}, []bool{true, false})
 }
 
 // createWithStalledRecord returns when the record of a new replica waits for its journal.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math"
 	"slices"
-	"syscall"
 	"time"
 
 	"raftyard"
@@ -213,16 +212,17 @@ func (l *lifecycle) noteCreation(err error) {
 	}
 }
 
-// create makes one attempt. A sync that the disk has failed must not be repeated.
+// create makes one attempt, and stops the replica if another attempt cannot help.
 func (l *lifecycle) create() error {
 	err := opening{l.replica, l.slot}.link()
-	if isAny(err, syscall.EIO) {
-		l.stop(err)
+	if err == nil {
+		err = createGroup(l.replica)
 	}
-	if err != nil {
-		return err
+
+	if isPermanent(err) {
+		l.stop(fmt.Errorf("its replica cannot be created: %w", err))
 	}
-	return createGroup(l.replica)
+	return err
 }
 
 func (l *lifecycle) inspect(isTick bool) {

@@ -120,14 +120,17 @@ func (o opening) link() error {
 
 	// The application may have renamed the directory since CreateRaft has returned.
 	dir := currentPath(o.unlinkedDir)
-	if err := o.slot.bindNew(dir, o.unlinkedToken); err != nil {
-		return err
+	err := o.slot.bindNew(dir, o.unlinkedToken)
+	if err == nil {
+		err = oldDir(dir).fence()
 	}
-	if err := oldDir(dir).fence(); err != nil {
-		return err
-	}
-	if currentPath(o.unlinkedDir) != dir {
+
+	// The next attempt uses the new path, so the missing old path is not a permanent error.
+	if ignoreMissing(err) == nil && currentPath(o.unlinkedDir) != dir {
 		return fmt.Errorf("%s was renamed while its marker was written", dir)
+	}
+	if err != nil {
+		return err
 	}
 
 	o.unlinkedToken = 0

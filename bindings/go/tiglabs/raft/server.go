@@ -60,8 +60,8 @@ func (s *RaftServer) Stop() { s.host.close() }
 
 // CreateRaft starts a raft, and applies the entries after Applied that are known to be committed before it returns.
 // It fails if the state machine returns an error for one of these entries.
-// A new replica is created in the background, once a majority of the peers or a node that has the raft responds. If the
-// disk fails meanwhile, HandleFatalEvent receives that error.
+// A new replica is created in the background, once a majority of the peers or a node that has the raft responds. If its
+// files cannot be written meanwhile, HandleFatalEvent receives that error. A full disk only delays the replica.
 func (s *RaftServer) CreateRaft(config *RaftConfig) error {
 	if err := config.check(); err != nil {
 		return err
