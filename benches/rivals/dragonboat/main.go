@@ -143,6 +143,9 @@ func (c *cluster) Write(group int, value []byte) error {
 	}
 	// SyncPropose would cost a context and a timer for each operation.
 	request, err := host.Propose(c.groups[group].session, value, load.AnswerTimeout)
+	if errors.Is(err, dragonboat.ErrSystemBusy) {
+		return load.ErrBusy
+	}
 	if err != nil {
 		return err
 	}

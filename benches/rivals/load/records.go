@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"hash/crc32"
@@ -20,7 +21,12 @@ const (
 	payloadBytes = ValueBytes - crc32.Size
 	// With one record per write, preloading 1,000 groups would take longer than all windows.
 	preloadRecordsPerWrite = 100
+	// More writers would fill the write buffers of a rival's log, which would slow the first window.
+	preloadWritersMax = 16
 )
+
+// ErrBusy is the error of a Write that the rival has rejected as backpressure. The write has had no effect.
+var ErrBusy = errors.New("the rival is busy")
 
 // Store is implemented by a Cluster that supports --records. Its Write then receives one or more records, each of
 // which is a key followed by its value.
@@ -39,22 +45,39 @@ func (w *workload) preload() (int, error) {
 
 	writes := 0
 	failures := make([]error, w.groups)
+	slots := make(chan struct{}, preloadWritersMax)
 	var writers sync.WaitGroup
 	for group, records := range contents {
 		commands := slices.Collect(slices.Chunk(records, preloadRecordsPerWrite*RecordBytes))
 		writes += len(commands)
 
+		slots <- struct{}{}
 		writers.Go(func() {
-			for _, command := range commands {
-				if failures[group] = w.cluster.Write(group, command); failures[group] != nil {
-					return
-				}
-			}
+			failures[group] = w.writeAll(group, commands)
+			<-slots
 		})
 	}
 
 	writers.Wait()
 	return writes, errors.Join(failures...)
+}
+
+// writeAll yields to backpressure, because a bulk load can outrun the flushes of a rival's log. Other errors are final.
+func (w *workload) writeAll(group int, commands [][]byte) error {
+	for _, command := range commands {
+		var outcome error
+		timeout := Await("an idle rival", func() error {
+			if outcome = w.cluster.Write(group, command); errors.Is(outcome, ErrBusy) {
+				return outcome
+			}
+			return nil
+		})
+
+		if err := cmp.Or(timeout, outcome); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // runOnRecord reads or replaces a random record.

@@ -4,16 +4,22 @@ import (
 	"bytes"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 )
 
-// mapStore passes each value that is read through distort.
+// mapStore passes each value that is read through distort. It rejects its first write as backpressure.
 type mapStore struct {
 	values  sync.Map
 	distort func(value []byte) []byte
+	writes  atomic.Uint64
 }
 
 func (s *mapStore) Write(_ int, records []byte) error {
+	if s.writes.Add(1) == 1 {
+		return ErrBusy
+	}
+
 	for record := range slices.Chunk(records, RecordBytes) {
 		s.values.Store(string(record[:KeyBytes]), record[KeyBytes:])
 	}
