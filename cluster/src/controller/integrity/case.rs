@@ -6,6 +6,7 @@ use crate::controller::messages::Condition;
 use crate::erased::OrderedMap;
 use crate::quarantine::{Mark, QuarantinedReplica};
 use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The number of poll intervals for which a replacement must have been possible before it starts. The partition has one
@@ -13,6 +14,8 @@ use std::time::Duration;
 const REPLACE_AFTER: u32 = 20;
 /// The number of poll intervals for which a comparison can justify a change of the members.
 const COMPARISON_VALID_FOR: u32 = 16;
+/// The number of poll intervals within which a doubtful voter repeats its report several times.
+const REPORTS_DUE_AFTER: u32 = 32;
 /// The pause between two comparisons, and between two copies that fail, doubles at most this many times.
 const COMPARISON_BACKOFF_MAX: u32 = 10;
 const COPY_BACKOFF_MAX: u32 = 6;
@@ -32,6 +35,9 @@ pub(super) struct Case {
     /// The number of comparisons since anything has changed, and the earliest time of the next comparison.
     attempts: u32,
     retry_at: Duration,
+    /// The replicas that have reported in the period that ends at `reports_due_at`.
+    reporters: BTreeSet<ReplicaId>,
+    reports_due_at: Duration,
 }
 
 /// A replica with a lower rank is the better leader, and so the better source of copies.
@@ -47,6 +53,7 @@ impl Case {
             self.failed_copies.insert(node, condition.failed_copies);
         }
 
+        self.reporters.insert(condition.replica);
         self.note_mark(Member { replica: condition.replica, node }, &condition.mark);
     }
 
@@ -68,6 +75,7 @@ impl Case {
 
         self.comparison = result;
         self.expires_at = None;
+        self.reports_due_at = now + interval * REPORTS_DUE_AFTER;
         self.retry_at = now + interval * (1 << self.attempts);
         self.attempts = COMPARISON_BACKOFF_MAX.min(self.attempts + 1);
     }
@@ -75,6 +83,23 @@ impl Case {
     /// Starts the lifetime of a new comparison. The previous visit may have spent longer than that on a measurement.
     pub(super) fn note_visit(&mut self, now: Duration, interval: Duration) {
         self.expires_at.get_or_insert(now + interval * COMPARISON_VALID_FOR);
+    }
+
+    /// Discards a futile comparison if one of its copies no longer reports. The comparison of a merged or split
+    /// partition may have released that copy in the meantime, and only a doubtful replica keeps reporting.
+    pub(super) fn expire_futility(&mut self, members: &Configuration, now: Duration, interval: Duration) {
+        if now < self.reports_due_at {
+            return;
+        }
+        self.reports_due_at = now + interval * REPORTS_DUE_AFTER;
+
+        let reporters = std::mem::take(&mut self.reporters);
+        let is_silent = |replica: &ReplicaId| {
+            members.is_voter(*replica) && self.available.contains(replica) && !reporters.contains(replica)
+        };
+        if self.marks.keys().any(is_silent) {
+            self.comparison.take_if(|comparison| comparison.is_futile());
+        }
     }
 
     pub(super) fn forget_failed_copies(&mut self) {
@@ -150,5 +175,49 @@ impl Case {
     const fn end_backoff(&mut self) {
         self.attempts = 0;
         self.retry_at = Duration::ZERO;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::integrity::comparison::Reading;
+    use crate::local::Digest;
+    use crate::quarantine::DataVersion;
+    use crate::steps::tests::status;
+    use raftyard_node::entries::LogIndex;
+
+    const INTERVAL: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_futile_comparison_is_repeated_only_if_a_copy_stops_reporting() {
+        let members = status(&[1, 2, 3], &[], 0).configuration;
+        let copy = Mark::unchecked_copy(DataVersion::default());
+        let read = |member: &Member| {
+            let mark = if member.node == NodeId(1) { Mark::default() } else { copy.clone() };
+            Reading { member: *member, is_voter: true, mark: Some(mark), digest: Digest::Value(7) }
+        };
+
+        let mut case = Case::default();
+        case.note_members(&members, &Vec::from_iter(members.members().iter().map(|member| member.replica)));
+        let comparison = Comparison::new(DataVersion::default(), members.members().iter().map(read).collect());
+        case.note_comparison(Some(comparison), Duration::ZERO, INTERVAL);
+
+        for (period, reporters) in [(1, &[2, 3][..]), (2, &[2, 3]), (3, &[2])] {
+            for node in reporters.iter().copied().map(NodeId) {
+                let condition = Condition {
+                    replica: members.member_on(node).unwrap().replica,
+                    mark: copy.clone(),
+                    applied: LogIndex(1),
+                    is_running: true,
+                    is_draining: false,
+                    failed_copies: 0,
+                };
+                case.note(node, &condition);
+            }
+
+            case.expire_futility(&members, INTERVAL * REPORTS_DUE_AFTER * period, INTERVAL);
+            assert_eq!(case.has_undecided_voter(&members), reporters.len() == 1, "period {period}");
+        }
     }
 }

@@ -92,6 +92,7 @@ impl Auditor {
             case.note_visit(self.context.now(), self.context.poll_interval());
             case.note(self.local.node_id(), &own);
             case.note_members(&status.configuration, &available);
+            case.expire_futility(&status.configuration, self.context.now(), self.context.poll_interval());
             (case.quarantined().next().is_some(), case.has_undecided_voter(&status.configuration))
         });
 
