@@ -35,6 +35,8 @@ struct Avoided {
 #[derive(Default)]
 struct State {
     doubted: BTreeSet<NodeId>,
+    /// The doubted nodes that may be affected only by large packets.
+    doubted_links: BTreeSet<NodeId>,
     /// The nodes whose connection has closed since their last ping.
     disconnected: BTreeSet<NodeId>,
     /// The unreachable nodes, each with its bridge.
@@ -77,6 +79,11 @@ impl Reach {
         lock(&self.state).doubted.extend(nodes);
     }
 
+    /// Doubts nodes whose replicas appear to be down. They may reply to a small ping although their heartbeats are lost.
+    pub(crate) fn doubt_links(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        lock(&self.state).doubted_links.extend(nodes);
+    }
+
     pub(crate) fn note_disconnection(&self, node: NodeId) {
         let mut state = lock(&self.state);
 
@@ -88,10 +95,18 @@ impl Reach {
         }
     }
 
-    /// Returns the nodes that should be pinged now.
-    pub(crate) fn take_due(&self) -> BTreeSet<NodeId> {
+    /// Returns the nodes that should be pinged now, each with whether its ping must be large.
+    ///
+    /// A link that drops only large packets must become and stay avoided. Other pings are small, so that they pass
+    /// under load.
+    pub(crate) fn take_due(&self) -> Vec<(NodeId, bool)> {
         let state = &mut *lock(&self.state);
-        std::mem::take(&mut state.doubted).into_iter().chain(state.unreachable.keys().copied()).collect()
+
+        let mut large = std::mem::take(&mut state.doubted_links);
+        large.extend(state.unreachable.keys().chain(&state.disconnected));
+
+        let doubted = std::mem::take(&mut state.doubted);
+        doubted.union(&large).map(|node| (*node, large.contains(node))).collect()
     }
 
     pub(crate) fn note_ping(&self, node: NodeId, result: &Result<Bytes, CallError>) {

@@ -88,9 +88,8 @@ pub(super) async fn ping_doubted_nodes(network: &Network) {
     loop {
         network.context().sleep(interval).await;
 
-        let ping = async |node: NodeId| {
-            // A link that drops only large packets must stay avoided. Other pings are small, so they pass under load.
-            let data = if network.reach().is_avoided(node) { &large } else { &small };
+        let ping = async |(node, is_large): (NodeId, bool)| {
+            let data = if is_large { &large } else { &small };
             let result = match network.begin_call(timeout, node, data.clone()).await {
                 Err(CallError::NotHandled(NotHandled::TooLarge { bytes_max, .. })) => {
                     network.begin_call(timeout, node, data.slice(..bytes_max.min(data.len()))).await
@@ -99,8 +98,8 @@ pub(super) async fn ping_doubted_nodes(network: &Network) {
             };
             network.reach().note_ping(node, &result);
         };
-        join_all(network.reach().take_due().into_iter().filter(|node| *node != network.context().node_id()).map(ping))
-            .await;
+        let due = network.reach().take_due().into_iter().filter(|(node, _)| *node != network.context().node_id());
+        join_all(due.map(ping)).await;
     }
 }
 
@@ -198,7 +197,7 @@ impl Watchdog {
             }
 
             let doubted = peers.iter().filter(|peer| !peer.connected || peer.replicas_down > 0);
-            self.network.reach().doubt(doubted.map(|peer| peer.node));
+            self.network.reach().doubt_links(doubted.map(|peer| peer.node));
 
             let is_partly_down = peers.iter().any(|peer| peer.replicas_down > 0 && self.is_running(peer.node));
             let unhealthy = match is_partly_down {
