@@ -261,7 +261,7 @@ fn the_documented_ranges_are_the_accepted_ranges() {
 fn the_dependent_limits_hold() {
     type Set = fn(&mut NodeConfig, u16);
     // Each case is valid with an excess of 0, and invalid with an excess of 1.
-    let cases: [Set; 7] = [
+    let cases: [Set; 6] = [
         |config, excess| (config.entry_bytes_max, config.log_bytes_max) = (100 + usize::from(excess), 100),
         |config, excess| (config.entry_bytes_max, config.uncommitted_bytes_max) = (100 + usize::from(excess), 100),
         |config, excess| config.send_buffer_bytes_max = config.entry_bytes_max + (64 << 10) - usize::from(excess),
@@ -271,8 +271,10 @@ fn the_dependent_limits_hold() {
         |config, excess| {
             config.heartbeat_interval = config.election_timeout_min / 2 + Duration::from_nanos(excess.into())
         },
-        |config, excess| (config.listen, config.cores) = (([127, 0, 0, 1], 0).into(), 1 + excess),
-        |config, excess| (config.listen, config.cores) = (([127, 0, 0, 1], 65_534).into(), 2 + excess),
+        |config, excess| {
+            config.peers.insert(NodeId(2), config.listen);
+            config.listen.set_port(1 - excess);
+        },
     ];
     for (case, set) in cases.into_iter().enumerate() {
         for excess in [0, 1] {
