@@ -62,7 +62,14 @@ func (c call) run(target registration, code *C.raftyard_code) {
 		if hasReturned {
 			return
 		}
-		if err := reportPanic(recover()); c.args.output != nil {
+
+		value := recover()
+		err := reportPanic(value)
+		if value == nil && !c.surviveGoexit {
+			// A short query runs on a goroutine, whose exit would skip the library's frames and keep their locks.
+			panic("raftyard: a callback has called runtime.Goexit; set Config.SurviveGoexit in tests")
+		}
+		if c.args.output != nil {
 			*code = c.code(err)
 		}
 	}()

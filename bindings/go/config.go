@@ -42,8 +42,8 @@ type Config struct {
 	SerialReads bool
 	// IsShortQuery, if set, selects the queries that a [PartitionStore] serves within microseconds, such as lookups in
 	// memory. If this node serves such a query, it saves two thread switches and is still linearizable. It runs on the
-	// goroutine that delivers results, so it delays other requests, and no timeout interrupts it. The function must not
-	// block or keep its arguments.
+	// goroutine that sends the request or on the one that delivers results, so it delays other requests and Close. No
+	// timeout interrupts it. The function must not block or keep its arguments.
 	IsShortQuery func(key, query []byte) bool
 	// ReuseBuffers saves an allocation per command on every replica. The byte slices that Apply receives are then
 	// overwritten after it returns, so it must copy the bytes that it keeps. A response may still refer to them.

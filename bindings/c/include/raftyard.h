@@ -1013,9 +1013,9 @@ typedef struct raftyard_partition_callbacks {
     // must not block or read the disk. Any other failure is ignored.
     raftyard_code (*known_damage)(void *state, const struct raftyard_range *range, struct raftyard_output *output);
     // Optional. Returns whether `read` serves this query within microseconds, as it does a lookup in memory. If this
-    // node serves such a query, `read` runs on the thread that waits for the request or polls its queue. The query is
-    // still linearizable, but it blocks that thread, and no timeout interrupts it. This callback runs on the thread
-    // that sends the request, and must not block. `RAFTYARD_SERIAL_READS` turns short queries off.
+    // node serves such a query, `read` runs on the thread that sends the request or on the one that polls its queue.
+    // The query is still linearizable, but it blocks that thread and a shutdown, and no timeout interrupts it. This
+    // callback must not block. `RAFTYARD_SERIAL_READS` turns short queries off.
     bool (*is_short_query)(void *state, struct raftyard_bytes key, struct raftyard_bytes query);
 } raftyard_partition_callbacks;
 

@@ -172,9 +172,9 @@ pub struct PartitionCallbacks {
     /// must not block or read the disk. Any other failure is ignored.
     known_damage: Option<unsafe extern "C" fn(state: *mut c_void, range: *const Range, output: *mut Output) -> Code>,
     /// Optional. Returns whether `read` serves this query within microseconds, as it does a lookup in memory. If this
-    /// node serves such a query, `read` runs on the thread that waits for the request or polls its queue. The query is
-    /// still linearizable, but it blocks that thread, and no timeout interrupts it. This callback runs on the thread
-    /// that sends the request, and must not block. `RAFTYARD_SERIAL_READS` turns short queries off.
+    /// node serves such a query, `read` runs on the thread that sends the request or on the one that polls its queue.
+    /// The query is still linearizable, but it blocks that thread and a shutdown, and no timeout interrupts it. This
+    /// callback must not block. `RAFTYARD_SERIAL_READS` turns short queries off.
     is_short_query: Option<unsafe extern "C" fn(state: *mut c_void, key: Slice, query: Slice) -> bool>,
 }
 
