@@ -126,15 +126,15 @@ fn wait_until_idle(node: &Node) -> Result<()> {
     Err("some groups have elected no leader; use fewer peers or cores".into())
 }
 
-fn measure(options: &Options, first_port: u16) -> Result<()> {
+fn measure(options: &Options, port: u16) -> Result<()> {
     let before = [cpu_time_of(0)?, cpu_time_of(1)?];
     std::thread::sleep(INTERVAL * options.intervals);
 
     for (core, before) in (0..).zip(before) {
         let per_interval = (cpu_time_of(core)? - before) / options.intervals;
-        let accepted = connections_on(first_port + core)?;
-        println!("core {core}: {accepted} accepted connections, {per_interval:.2?} of CPU per heartbeat interval");
+        println!("core {core}: {per_interval:.2?} of CPU per heartbeat interval");
     }
+    println!("{} accepted connections", connections_on(port)?);
     Ok(())
 }
 

@@ -27,8 +27,7 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     free_port_ranges(count, 1)
 }
 
-/// Allocates `count` ranges of `length` consecutive free ports, and returns the first address of each range. A node needs
-/// one port per core.
+/// Allocates `count` ranges of `length` consecutive free ports, and returns the first address of each range.
 ///
 /// # Panics
 ///

@@ -274,7 +274,11 @@ impl NodeBuilder {
     }
 
     pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {
-        NodeBuilder::from_settings(NodeConfig { node, data_dir, ..NodeConfig::default() }, NodeOptions::default())
+        let config = NodeConfig { node, data_dir, ..NodeConfig::default() };
+
+        let mut builder = NodeBuilder::from_settings(config, NodeOptions::default());
+        builder.settings.chosen.cores = false;
+        builder
     }
 
     #[cfg(test)]

@@ -202,6 +202,14 @@ fn a_default_retention_never_overrides_the_choice_of_the_program() {
 }
 
 #[test]
+fn loaded_settings_keep_their_number_of_cores() {
+    let loaded = NodeBuilder::from_settings(builder().config().clone(), NodeOptions::default());
+
+    assert!(loaded.settings().chosen.cores);
+    assert!(!builder().settings().chosen.cores);
+}
+
+#[test]
 fn a_list_of_cpus_has_one_separate_cpu_per_core() {
     let parse = crate::settings::table::cpus;
     assert_eq!(parse("2-4, 8,"), Ok(vec![2, 3, 4, 8]));

@@ -60,8 +60,8 @@ pub struct NodeConfig {
     /// change this number, the next startup redistributes the groups among the cores. During that startup, the node
     /// copies the log of each group that moves to another core.
     ///
-    /// Unless you call [`NodeBuilder::cores`](crate::NodeBuilder::cores) or set another number, a `Cluster` follows its
-    /// host. Default: 1.
+    /// A `Cluster` [follows its host](crate::NodeBuilder::cores) only if its builder comes from `Node::builder`.
+    /// Default: 1.
     pub cores: u16,
     /// Whether to pin each core's thread to a separate CPU. The cores take the first CPUs on which the opening thread
     /// may run, so turn this on only if the node has a dedicated host or CPU set. Otherwise, name the

@@ -34,11 +34,11 @@ pub(crate) struct Chosen {
 }
 
 impl NodeSettings {
-    /// A setting counts as chosen if it differs from its default.
+    /// A size counts as chosen if it differs from its default. The number of cores always does.
     pub(crate) fn new(config: NodeConfig, options: NodeOptions) -> NodeSettings {
         let defaults = NodeConfig::default();
         let chosen = Chosen {
-            cores: config.cores != defaults.cores,
+            cores: true,
             segment_bytes: config.segment_bytes != defaults.segment_bytes,
             batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
             entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,

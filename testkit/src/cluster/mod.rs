@@ -20,7 +20,7 @@ use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// The number of ports that are reserved for each node. A node needs one port per core.
+/// The number of ports that are reserved for each node. It needs one per core if a peer runs 0.1.5.
 const PORTS_PER_NODE: u16 = 4;
 
 type OpenNode = dyn Fn(NodeConfig, NodeOptions) -> Result<Node, OpenError> + Send + Sync;

@@ -52,8 +52,7 @@ pub(super) enum Tool {
 
 #[derive(Debug, Args)]
 pub(super) struct NodeArgs {
-    /// The address on which to wait for the client. Each core also uses one of the following ports. The default port is
-    /// 7400
+    /// The address on which to wait for the client. The node also uses the following port. The default port is 7400
     #[arg(long, value_name = "HOST[:PORT]", value_parser = host)]
     pub(super) listen: String,
 
@@ -517,7 +516,7 @@ fn target(text: &str) -> Result<String, &'static str> {
 fn host(text: &str) -> Result<String, &'static str> {
     let address = value::host_and_port(text, HOST_PORT_DEFAULT);
 
-    // The ports of up to 64 cores follow this port.
+    // The node's replication port follows this port.
     match address.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
         Some((host, Ok(1..=65_000))) if !host.is_empty() => Ok(address),
         _ => Err("expected HOST or HOST:PORT, with a port from 1 to 65000"),

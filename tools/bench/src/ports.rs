@@ -1,4 +1,4 @@
-//! Finds free ports for the nodes. Each node listens on a range of consecutive ports, one per core.
+//! Finds free ports for the nodes, and ranges of consecutive ports for tests.
 
 use socket2::{Domain, Socket, Type};
 use std::io;

@@ -64,7 +64,7 @@ impl Run<'_> {
         let ledger = Ledger::new(args.nodes, args.groups, settled.clone());
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
         let data = DataDir::make(args.data_dir.as_deref())?;
-        let addresses = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
+        let addresses = ports::free_runs(args.nodes, 1).map_err(ClusterError::Ports)?;
         let layout = Layout { addresses, local: 0..args.nodes, pin: self.config.pinned };
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
         let cluster = Cluster::open(args, layout, &data, &ledger, trace.as_ref(), self.interrupt)?;

@@ -260,9 +260,11 @@ impl Core {
         let is_intended = matches!(error, LinkError::AskedForId { .. })
             || is_placeholder && matches!(error.refusal(), Some(Refusal::Node(_)));
 
-        // A retirement is part of every orderly removal, and a restart or a partition can cause the other two reasons.
-        let may_be_harmless =
-            matches!(error.refusal(), Some(Refusal::Retired | Refusal::Unconfirmed | Refusal::Duplicate));
+        // A retirement is part of every orderly removal, and a restart or a partition can cause the other reasons.
+        let may_be_harmless = matches!(
+            error.refusal(),
+            Some(Refusal::Retired | Refusal::Unconfirmed | Refusal::Duplicate | Refusal::Core(_))
+        );
         let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.close_reasons };
         if is_intended || !logged.is_new(now, &description) {
             tracing::debug!(%link, "{description}");
@@ -272,9 +274,11 @@ impl Core {
             tracing::warn!("{description}");
         }
 
-        // One of the two nodes has an outdated address, and may already have the new address at the next attempt.
-        let is_misdirected =
-            matches!(error, LinkError::RefusedBy { refusal: Refusal::Node(_) | Refusal::Unconfirmed, .. });
+        // One of the two nodes has an outdated address or number of cores, and may know better at the next attempt.
+        let is_misdirected = matches!(
+            error,
+            LinkError::RefusedBy { refusal: Refusal::Node(_) | Refusal::Core(_) | Refusal::Unconfirmed, .. }
+        );
         self.disconnect(now, link, refused && !is_misdirected);
     }
 

@@ -33,7 +33,7 @@ pub(super) fn resolve(args: &BenchArgs) -> Result<Vec<SocketAddr>, HostError> {
         let address = address.map_err(|error| HostError::Name { host: host.clone(), cause: error.to_string() })?;
 
         for (other, name) in addresses.iter().zip(&args.hosts) {
-            if other.ip() == address.ip() && other.port().abs_diff(address.port()) <= args.cores_per_node {
+            if other.ip() == address.ip() && other.port().abs_diff(address.port()) <= 1 {
                 return Err(HostError::Overlap(name.clone(), host.clone()));
             }
             if other.ip().is_loopback() != address.ip().is_loopback() {

@@ -21,7 +21,7 @@ pub(super) use remote::Remote;
 pub(crate) enum HostError {
     #[error("--hosts {host}: {cause}; correct the name, or use an IP address")]
     Name { host: String, cause: String },
-    #[error("--hosts {0} and {1} need the same ports; list each node once, and leave one port per core after its port")]
+    #[error("--hosts {0} and {1} need the same ports; list each node once, and leave the port after its port free")]
     Overlap(String, String),
     #[error("--hosts {0}: other hosts cannot reach a loopback address; list this host's address in their network")]
     Loopback(String),
@@ -41,9 +41,7 @@ pub(crate) enum HostError {
         "the client has listed this node as {listed}, but reached it at {own}; use --hosts without address translation"
     )]
     Translated { listed: std::net::SocketAddr, own: std::net::SocketAddr },
-    #[error(
-        "cannot reach another node at {peer}: {cause}; allow one port per core, after the port of --listen, between the hosts"
-    )]
+    #[error("cannot reach another node at {peer}: {cause}; allow the port after that of --listen between the hosts")]
     Peer { peer: std::net::SocketAddr, cause: String },
     #[error("the client was lost: {0}; see its output for the reason, and restart this node for the next run")]
     ClientLost(String),

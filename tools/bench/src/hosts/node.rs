@@ -131,7 +131,7 @@ fn run(
     BenchError::check(interrupt)
 }
 
-/// Places the cores after the port on which the client has reached this node, and on no other interface.
+/// Places the node after the port on which the client has reached this node, and on no other interface.
 fn lay_out(start: &Start, own: SocketAddr, cores: u16) -> Result<Layout, HostError> {
     let listed = start.hosts[usize::from(start.node)];
     if listed.ip().to_canonical() != own.ip().to_canonical() || listed.port() != own.port() {
@@ -142,12 +142,12 @@ fn lay_out(start: &Start, own: SocketAddr, cores: u16) -> Result<Layout, HostErr
     let neighbours = start.hosts.iter().filter(|host| host.ip() == listed.ip() || host.ip().is_loopback());
     let pin = neighbours.count() == 1 && usize::from(cores) <= cpus::available();
 
-    let addresses = start.hosts.iter().map(|host| core_address(*host, 0)).collect();
+    let addresses = start.hosts.iter().map(|host| replication_address(*host)).collect();
     Ok(Layout { addresses, local: start.node..start.node + 1, pin })
 }
 
-fn core_address(mut host: SocketAddr, core: u16) -> SocketAddr {
-    host.set_port(host.port().saturating_add(core + 1));
+fn replication_address(mut host: SocketAddr) -> SocketAddr {
+    host.set_port(host.port().saturating_add(1));
     host
 }
 
@@ -232,7 +232,7 @@ impl Session<'_> {
 
     fn handle_call(&mut self, call: Call, meters: &mut LocalMeters<'_>) -> Result<(), BenchError> {
         match call {
-            Call::CheckPeers => reply(self.link, &check_peers(self.start, self.args.cores_per_node)?),
+            Call::CheckPeers => reply(self.link, &check_peers(self.start)?),
             Call::CreateReplicas { groups, leaders } => {
                 reply(self.link, &self.cluster.create_replicas(groups, leaders)?)
             }
@@ -247,10 +247,10 @@ impl Session<'_> {
 }
 
 /// Without this check, a firewall would show only as a missing leader or as a failed verification.
-fn check_peers(start: &Start, cores: u16) -> Result<(), HostError> {
+fn check_peers(start: &Start) -> Result<(), HostError> {
     let others = start.hosts.iter().filter(|host| **host != start.hosts[usize::from(start.node)]);
 
-    for peer in others.flat_map(|host| (0..cores).map(|core| core_address(*host, core))) {
+    for peer in others.copied().map(replication_address) {
         TcpStream::connect_timeout(&peer, CONNECT_TIMEOUT)
             .map_err(|error| HostError::Peer { peer, cause: error.to_string() })?;
     }
