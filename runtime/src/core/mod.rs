@@ -49,5 +49,5 @@ pub use group::handoff::CoreMessage;
 pub use machine::opening::MachineError;
 pub use permits::Permits;
 pub use placement::{CoreLayout, core_of, preferred_leaders};
-#[cfg(feature = "tls")]
+#[cfg(feature = "driver")]
 pub(crate) use transport::handshake::HANDSHAKE_BYTES_MAX;
