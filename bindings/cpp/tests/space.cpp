@@ -117,6 +117,19 @@ TEST_F(DiskSpace, TheLargestCompactionAndTheTrashFitIntoTheReserveOfASmallDisk) 
     EXPECT_LT(level_zero + used.max_bytes_for_level_base + trash, FREE_BYTES);
 }
 
+TEST_F(DiskSpace, TheBacklogIncludesACompactionThatIsDue) {
+    rocksdb::Options tuning;
+    tuning.disable_auto_compactions = true;
+    ScriptStore store(local.directory(1), tuning);
+
+    for (int table = 1; table <= tuning.level0_file_num_compaction_trigger; ++table) {
+        EXPECT_LT(rocks::detail::backlog_bytes(store.db(), store.db().DefaultColumnFamily()), 1U << 20);
+        store.put({{"a", incompressible(1 << 20)}});
+        ASSERT_TRUE(store.db().Flush({}).ok());
+    }
+    EXPECT_GE(rocks::detail::backlog_bytes(store.db(), store.db().DefaultColumnFamily()), 4U << 20);
+}
+
 TEST_F(DiskSpace, WritesSlowDownBeforeTheyStopOnEveryDisk) {
     for (uint64_t mib : {340U, 4096U, 10'240U, 20'480U, 1'000'000U}) {
         rocksdb::Options tuning;
@@ -278,6 +291,18 @@ TEST_F(FullDisk, CompactionsSnapshotsAndDiagnosticsFailWithoutStoppingTheStore) 
     disk->full_for = nullptr;
     EXPECT_OUTCOME(store.put({{"b", "1"}}), "ok");
     EXPECT_TRUE(compact_into(store.db(), 1 << 20).ok());
+}
+
+TEST_F(FullDisk, CompactionsHaveNoLimitWhileSpaceIsScarce) {
+    ScriptStore store(local.directory(1), tuning);
+    auto limiter = store.db().GetOptions().rate_limiter;
+    auto is_limited = [&] { return limiter->IsRateLimited(rocksdb::RateLimiter::OpType::kRead); };
+
+    disk->free_bytes = 5 << 20;
+    eventually([&] { return !is_limited(); });
+
+    disk->free_bytes = uint64_t{1} << 40;
+    eventually(is_limited);
 }
 
 TEST_F(FullDisk, ASnapshotIsIngestedOnlyIfItsCompactionFits) {

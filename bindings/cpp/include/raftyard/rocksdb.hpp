@@ -94,9 +94,9 @@ public:
         auto disk = std::filesystem::space(directory_);
         // The blocks that are reserved for root count as neither used nor free, as in the percentage of `df`.
         uint64_t capacity = disk.capacity - disk.free + disk.available;
-        // A deletion frees nothing until the memtables have been flushed, so their tables need space in any case.
-        uint64_t unflushed = detail::memtable_bytes(*database_.get(), database_.data());
-        return Space{capacity, disk.available - std::min<uint64_t>(disk.available, unflushed)};
+        // A deletion frees nothing until the backlog has been written, so the backlog needs space in any case.
+        uint64_t backlog = detail::backlog_bytes(*database_.get(), database_.data());
+        return Space{capacity, disk.available - std::min<uint64_t>(disk.available, backlog)};
     }
 
 private:

@@ -14,7 +14,8 @@ namespace raftyard::rocks::detail {
 class Pacer {
 public:
     // Keeps the application's own `rate_limiter` and `sst_file_manager`. `capacity` is the size of the disk.
-    Pacer(rocksdb::Options &options, uint64_t capacity) : trash_bytes_max_(capacity / TRASH_PER_DISK) {
+    Pacer(rocksdb::Options &options, uint64_t capacity)
+        : trash_bytes_max_(capacity / TRASH_PER_DISK), scarce_bytes_(std::min(capacity / 3, SCARCE_BYTES_MAX)) {
         if (!options.rate_limiter) options.rate_limiter = compactions_;
 
         if (!options.sst_file_manager) {
@@ -32,7 +33,8 @@ public:
 
     // Keeps up with writes of any speed. One thread calls this about once per second.
     void adapt_rates(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *records) {
-        if (is_lagging(db, db.DefaultColumnFamily()) || is_lagging(db, records)) catching_up_.emplace(*compactions_);
+        bool is_urgent = is_lagging(db, db.DefaultColumnFamily()) || is_lagging(db, records) || is_space_scarce(db);
+        if (is_urgent) catching_up_.emplace(*compactions_);
         else catching_up_.reset();
 
         if (deletions_) {
@@ -47,6 +49,8 @@ public:
 
 private:
     static constexpr uint64_t PENDING_BYTES_MAX = uint64_t{4} << 30;
+    // Free space is scarce below a third of the disk, or below this size if that is less.
+    static constexpr uint64_t SCARCE_BYTES_MAX = uint64_t{4} << 30;
 
     // This rate is in bytes per second.
     static constexpr int64_t DELETION_RATE_MIN = 32 << 20;
@@ -71,7 +75,14 @@ private:
         return pending > PENDING_BYTES_MAX || (slowdown > 0 && pending > slowdown / 2);
     }
 
+    // Only compactions free the pairs that deletions and snapshots have replaced.
+    bool is_space_scarce(rocksdb::DB &db) const {
+        uint64_t available = 0;
+        return db.GetEnv()->GetFreeSpace(db.GetName(), &available).ok() && available < scarce_bytes_;
+    }
+
     const uint64_t trash_bytes_max_;
+    const uint64_t scarce_bytes_;
     const std::shared_ptr<CompactionLimiter> compactions_ = std::make_shared<CompactionLimiter>();
     std::optional<CompactionLimiter::Lifted> catching_up_;
     std::shared_ptr<rocksdb::SstFileManager> deletions_;

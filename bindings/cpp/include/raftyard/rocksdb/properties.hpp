@@ -3,6 +3,8 @@
 
 #include <rocksdb/db.h>
 
+#include <algorithm>
+
 namespace raftyard::rocks::detail {
 
 // The store's own flushes and ingestions leave this many tables between level 0 and a slowdown of the writes.
@@ -29,6 +31,15 @@ inline uint64_t top_level_bytes(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *fa
 
     bool has_base_level = base_level > 0 && base_level < tables.levels.size();
     return tables.levels[0].size + (has_base_level ? tables.levels[base_level].size : 0);
+}
+
+// Returns how much RocksDB may write before it frees anything: the memtables, and the next compaction that is due. That
+// compaction can take its limit from one level, and about as much from the next level.
+inline uint64_t backlog_bytes(rocksdb::DB &db, rocksdb::ColumnFamilyHandle *family) {
+    uint64_t pending = property(db, family, rocksdb::DB::Properties::kEstimatePendingCompactionBytes);
+    uint64_t next = pending == 0 ? 0 : 2 * std::min(pending / 2, db.GetOptions(family).max_compaction_bytes);
+
+    return memtable_bytes(db, family) + next;
 }
 
 // Whether level 0 is close to stalling the writes, and a compaction will change that.
