@@ -1,5 +1,7 @@
 //! Waiting for a condition that another thread or process establishes.
 
+use std::io::Write;
+use std::panic::Location;
 use std::time::{Duration, Instant};
 
 /// The timeout for a condition that must eventually hold. It is generous, because it only determines when a hung test fails.
@@ -24,9 +26,18 @@ pub fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
 /// Panics after [`TIMEOUT`], with `description` in the message.
 #[track_caller]
 pub fn eventually<T>(description: &str, poll: impl FnMut() -> Option<T>) -> T {
+    let start = Instant::now();
     let Some(value) = poll_within(TIMEOUT, poll) else {
         panic!("timed out after {TIMEOUT:?} while waiting for: {description}");
     };
+
+    // Such a wait would time out on a slower host. The test harness captures `eprintln!`, but not a direct write.
+    let waited = start.elapsed();
+    if waited > TIMEOUT / 4 {
+        let location = Location::caller();
+        drop(writeln!(std::io::stderr(), "{location}: waited {waited:.0?} of {TIMEOUT:?} for: {description}"));
+    }
+
     value
 }
 

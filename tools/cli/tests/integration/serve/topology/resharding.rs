@@ -4,7 +4,7 @@ use super::RECORD;
 use crate::serve::harness::{Cluster, send_to};
 use crate::serve::recording_client::record_operations;
 use raftyard_testkit::linearizability::History;
-use raftyard_testkit::{Rng, wait_until};
+use raftyard_testkit::{Rng, eventually, wait_until};
 use redis::Commands;
 use serde_json::Value;
 use std::sync::Mutex;
@@ -30,18 +30,27 @@ impl Cluster {
     }
 
     /// Waits until some slots have moved. Returns false if the resharding has already finished.
+    ///
+    /// Slots move in hundreds of consecutive steps, whose total duration depends on the host's load. The timeout detects
+    /// a stall, so it applies to each advance.
     pub(super) fn wait_for_moved_slots(&self, index: usize, slots: u64) -> bool {
-        let mut is_in_progress = true;
-        wait_until("the slots have moved", || {
-            let status = self.status_json(index);
-            if status.is_null() {
-                return false;
-            }
+        let mut moved_before = None;
 
-            is_in_progress = status.get("resharding").is_some();
-            !is_in_progress || status["resharding"]["moved_slots"].as_u64() >= Some(slots)
-        });
-        is_in_progress
+        loop {
+            let moved = eventually("more slots have moved", || {
+                let status = self.status_json(index);
+                let moved = status["resharding"]["moved_slots"].as_u64();
+                let has_finished = !status.is_null() && status.get("resharding").is_none();
+
+                (has_finished || moved > moved_before).then_some(moved)
+            });
+
+            match moved {
+                None => return false,
+                Some(moved) if moved >= slots => return true,
+                Some(_) => moved_before = moved,
+            }
+        }
     }
 
     /// The groups in the logs of a stopped node, including the topology group.
