@@ -18,7 +18,7 @@ include_directories(include)
 link_libraries(raftyard::raftyard)
 
 add_executable(bench bench.cpp)
-add_executable(store-bench EXCLUDE_FROM_ALL store_bench.cpp)
+add_executable(store-bench EXCLUDE_FROM_ALL store_bench/main.cpp)
 target_link_libraries(store-bench RocksDB::rocksdb-shared)
 
 add_library(database STATIC example/database.cpp example/protocol.cpp example/demo.cpp)

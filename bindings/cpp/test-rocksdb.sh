@@ -26,7 +26,7 @@ cd "$root/bindings/cpp"
 compile=("${CXX:-c++}" -std=c++23 -Wall -Wextra -Werror -Iinclude -isystem "$rocksdb/include"
     -include "$rocksdb/include/rocksdb/version.h")
 if [[ $action == compile ]]; then
-    exec "${compile[@]}" -I../c/include -fsyntax-only store_bench.cpp
+    exec "${compile[@]}" -I../c/include -fsyntax-only store_bench/main.cpp
 fi
 
 if ! pkg-config --exists raftyard; then

@@ -1,45 +1,22 @@
 // Measures the RocksDB store with its default options. Prints lines of a name and a value.
-#include "example/system.hpp"
-
-#include <raftyard/rocksdb.hpp>
+#include "common.hpp"
 
 #include <malloc.h>
 
 #include <algorithm>
 #include <cmath>
-#include <ctime>
 #include <fstream>
 #include <iostream>
-#include <random>
 
 namespace {
 
-using namespace raftyard;
-using namespace std::chrono_literals;
-using rocks::detail::check;
-using Clock = std::chrono::steady_clock;
+using namespace store_bench;
 
 constexpr char USAGE[] =
     "usage: store-bench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput]...";
-constexpr uint64_t KEY_BYTES = 16;
-constexpr uint64_t LARGE_VALUE_BYTES = 1024;
-constexpr uint64_t SMALL_VALUE_BYTES = 128;
-constexpr uint64_t PAIR_BYTES = KEY_BYTES + LARGE_VALUE_BYTES;
-constexpr uint64_t BATCH_WRITES = 1024;
 constexpr uint64_t THROUGHPUT_KEYS = 1'000'000;
 constexpr size_t CHUNK_BYTES = 256 << 10;
 const Range PARTITION{"p", "q"};
-
-struct Settings {
-    uint64_t pairs() const { return (mib << 20) / PAIR_BYTES; }
-
-    std::string directory;
-    uint64_t mib = 256;
-    uint64_t seconds = 2;
-};
-
-void print(const char *name, double value) { std::printf("%s %.2f\n", name, value); }
-double seconds_since(Clock::time_point start) { return std::chrono::duration<double>(Clock::now() - start).count(); }
 
 double read_counter(const std::string &path, const std::string &name) {
     std::ifstream file(path);
@@ -64,27 +41,9 @@ std::string key(char prefix, uint64_t number, uint64_t count) {
     return prefix + std::to_string(100'000'000'000'000 + number * 2'654'435'761 % count);
 }
 
-std::string random_value(size_t size) {
-    static std::mt19937_64 random;
-    std::string value(size, '\0');
-    for (size_t offset = 0; offset < size; offset += sizeof(uint64_t)) {
-        uint64_t word = random();
-        std::memcpy(&value[offset], &word, sizeof word);
-    }
-    return value;
-}
-
 Records position() {
     static const raftyard_record record{bytes("position"), bytes("1"), false};
     return {&record, 1, nullptr};
-}
-
-std::shared_ptr<rocks::Store> open_store(const std::string &directory) {
-    auto put = [](const Request &command, rocks::Transaction &transaction) {
-        transaction.put(command.key, command.data);
-        return "";
-    };
-    return std::make_shared<rocks::Store>(directory, put, [](auto &, auto &) { return ""; });
 }
 
 void fill(rocks::Store &store, char prefix, uint64_t pairs) {
@@ -181,32 +140,9 @@ void space(const Settings &settings) {
     print("freed_s", seconds_since(start));
 }
 
-struct Rate {
-    double per_second;
-    // The CPU time of all threads per write, including the client and the kernel.
-    double cpu_us;
-};
-
-// Repeats `step`, which returns its number of writes.
-Rate rate_of(const Settings &settings, const std::function<uint64_t()> &step) {
-    auto start = Clock::now();
-    std::clock_t cpu_start = std::clock();
-
-    double writes = 0;
-    while (seconds_since(start) < double(settings.seconds)) writes += double(step());
-
-    double cpu_seconds = double(std::clock() - cpu_start) / CLOCKS_PER_SEC;
-    return {writes / seconds_since(start), cpu_seconds * 1e6 / writes};
-}
-
 Rate engine_rate(const Settings &settings) {
     LocalNodes local(settings.directory);
-    rocksdb::Options options;
-    options.create_if_missing = true;
-
-    rocks::detail::OpenedDatabase opened{};
-    check(rocksdb::DB::Open(options, local.directory(1), &opened));
-    std::unique_ptr<rocksdb::DB> db(std::move(opened));
+    auto db = open_engine(local.directory(1));
 
     uint64_t number = 0;
     return rate_of(settings, [&] {
