@@ -1,6 +1,8 @@
 // Storebench measures the store with its default settings, and prints lines of the form "name value".
 //
-//	storebench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput]...
+//	storebench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput|features|backup]...
+//
+// The subjects features and backup run only if they are named.
 package main
 
 import (
@@ -8,7 +10,9 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"raftyard"
@@ -23,6 +27,7 @@ type bench struct {
 
 var benchmarks = map[string]func(bench){
 	"transfer": bench.transfer, "measure": bench.measure, "space": bench.space, "throughput": bench.throughput,
+	"features": bench.features, "backup": bench.backup,
 }
 
 var storeOptions = pebblestore.Options{
@@ -35,21 +40,20 @@ var storeOptions = pebblestore.Options{
 func main() {
 	log.SetFlags(0)
 	dir := flag.String("dir", "", "A directory on the disk to measure")
-	mib := flag.Uint64("mib", 256, "The size of the partition")
-	seconds := flag.Float64("seconds", 2, "The length of each round of the throughput benchmark")
+	mib := flag.Uint64("mib", 256, "The size of the data")
+	seconds := flag.Float64("seconds", 2, "The length of each round of the throughput, or of each rate of a feature")
 	flag.Parse()
 	if *dir == "" || *mib == 0 || *seconds <= 0 {
 		log.Fatal("--dir is required, and --mib and --seconds must be positive; see --help")
 	}
 
-	all := []string{"transfer", "measure", "space", "throughput"}
 	names := flag.Args()
 	if len(names) == 0 {
-		names = all
+		names = []string{"transfer", "measure", "space", "throughput"}
 	}
 	for _, name := range names {
 		if benchmarks[name] == nil {
-			log.Fatalf("%q is not one of %v; put the flags first", name, all)
+			log.Fatalf("%q is not one of %v; put the flags first", name, slices.Sorted(maps.Keys(benchmarks)))
 		}
 	}
 
