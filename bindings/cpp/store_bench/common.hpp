@@ -11,7 +11,7 @@
 namespace store_bench {
 
 using namespace raftyard;
-using namespace std::chrono_literals;
+using namespace std::literals;
 using rocks::detail::check;
 using Clock = std::chrono::steady_clock;
 
@@ -29,7 +29,9 @@ struct Settings {
     uint64_t seconds = 2;
 };
 
-inline void print(const char *name, double value) { std::printf("%s %.2f\n", name, value); }
+inline void print(const std::string &name, double value, int decimals = 2) {
+    std::printf("%s %.*f\n", name.c_str(), decimals, value);
+}
 
 inline double seconds_since(Clock::time_point start) {
     return std::chrono::duration<double>(Clock::now() - start).count();
@@ -37,20 +39,20 @@ inline double seconds_since(Clock::time_point start) {
 
 struct Rate {
     double per_second;
-    // The CPU time of all threads per write, including the client and the kernel.
+    // The CPU time of all threads per operation, including the client and the kernel.
     double cpu_us;
 };
 
-// Repeats `step`, which returns its number of writes.
+// Repeats `step`, which returns its number of operations.
 inline Rate rate_of(const Settings &settings, const std::function<uint64_t()> &step) {
     auto start = Clock::now();
     std::clock_t cpu_start = std::clock();
 
-    double writes = 0;
-    while (seconds_since(start) < double(settings.seconds)) writes += double(step());
+    double count = 0;
+    while (seconds_since(start) < double(settings.seconds)) count += double(step());
 
     double cpu_seconds = double(std::clock() - cpu_start) / CLOCKS_PER_SEC;
-    return {writes / seconds_since(start), cpu_seconds * 1e6 / writes};
+    return {count / seconds_since(start), cpu_seconds * 1e6 / count};
 }
 
 inline std::string random_value(size_t size) {
@@ -68,7 +70,8 @@ inline std::shared_ptr<rocks::Store> open_store(const std::string &directory) {
         transaction.put(command.key, command.data);
         return "";
     };
-    return std::make_shared<rocks::Store>(directory, put, [](auto &, auto &) { return ""; });
+    auto get = [](const Request &query, const rocks::View &view) { return view.get(query.key).value_or(""); };
+    return std::make_shared<rocks::Store>(directory, put, get);
 }
 
 // Opens bare RocksDB with its default options.

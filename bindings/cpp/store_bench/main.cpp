@@ -1,5 +1,8 @@
 // Measures the RocksDB store with its default options. Prints lines of a name and a value.
+//
+// The other files are headers, so that the store is compiled only once.
 #include "common.hpp"
+#include "features.hpp"
 
 #include <malloc.h>
 
@@ -13,7 +16,7 @@ namespace {
 using namespace store_bench;
 
 constexpr char USAGE[] =
-    "usage: store-bench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput]...";
+    "usage: store-bench --dir DIR [--mib 256] [--seconds 2] [transfer|measure|space|throughput|features|backup]...";
 constexpr uint64_t THROUGHPUT_KEYS = 1'000'000;
 constexpr size_t CHUNK_BYTES = 256 << 10;
 const Range PARTITION{"p", "q"};
@@ -197,7 +200,8 @@ void throughput(const Settings &settings) {
 }
 
 const std::map<std::string, void (*)(const Settings &)> MEASUREMENTS{
-    {"transfer", transfer}, {"measure", measure}, {"space", space}, {"throughput", throughput}};
+    {"transfer", transfer},     {"measure", measure},            {"space", space},
+    {"throughput", throughput}, {"features", features::measure}, {"backup", features::backup}};
 
 } // namespace
 
