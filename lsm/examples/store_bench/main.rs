@@ -1,5 +1,6 @@
 //! Measures the store, and prints one line `name value` for each figure. The subject `records` prints JSON.
 
+mod features;
 mod nodes;
 mod records;
 
@@ -39,7 +40,7 @@ struct Arguments {
     /// The size of the data, which the first four subjects keep in one partition
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u64).range(1..=65_536))]
     mib: u64,
-    /// The length of each round of the throughput, or of the trickle
+    /// The length of each round of the throughput, of each rate of a feature, or of the trickle
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
     /// What to measure
@@ -63,6 +64,8 @@ enum Subject {
     Join,
     Trickle,
     Records,
+    Features,
+    Backup,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -97,6 +100,8 @@ fn run() -> Result<()> {
             Subject::Join => nodes::join(root.path(), pairs)?,
             Subject::Trickle => nodes::trickle(root.path(), pairs, Duration::try_from_secs_f64(seconds)?)?,
             Subject::Records => records::measure(root.path(), &records)?,
+            Subject::Features => features::measure(root.path(), pairs, Duration::try_from_secs_f64(seconds)?)?,
+            Subject::Backup => features::backup(root.path(), pairs)?,
         }
     }
 

@@ -10,11 +10,11 @@ use std::net::TcpListener;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{OnceLock, mpsc};
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::xxh3_128;
 
-const PARTITIONS: u64 = 48;
+pub(crate) const PARTITIONS: u64 = 48;
 const MANY_PARTITIONS: u64 = 10_000;
 /// A bulk load prints its figures for this many periods.
 const PERIODS: u64 = 10;
@@ -163,17 +163,24 @@ fn write(cluster: &Cluster, numbers: Range<u64>, value_bytes: u64) -> Result<Loa
     Ok(Load { rate: (numbers.end - numbers.start) as f64 / started.elapsed().as_secs_f64(), longest })
 }
 
-fn start_alone(root: &Path, store: LsmStore, partitions: u64) -> Result<Cluster> {
-    let spec = new_spec(1)?;
+pub(crate) fn start_alone(root: &Path, store: LsmStore, partitions: u64) -> Result<Cluster> {
+    let cluster = open_alone(root, store, partitions)?;
+    wait_for_status(&cluster, |status| status.is_settled)?;
+    Ok(cluster)
+}
+
+/// Only one such node runs at a time. All of them have the same address, so a restart does not change it.
+pub(crate) fn open_alone(root: &Path, store: LsmStore, partitions: u64) -> Result<Cluster> {
+    static SPEC: OnceLock<NodeSpec> = OnceLock::new();
+    let unused = new_spec(1)?;
+    let spec = SPEC.get_or_init(|| unused).clone();
     let builder = Node::builder(spec.id, root.join("log")).listen(spec.address);
 
     let mut config = ClusterConfig::new([spec]);
     config.initial_splits = splits(partitions);
     config.replicas = 1;
 
-    let cluster = Cluster::open(builder, config, store)?;
-    wait_for_status(&cluster, |status| status.is_settled)?;
-    Ok(cluster)
+    Ok(Cluster::open(builder, config, store)?)
 }
 
 pub(crate) fn new_spec(id: u64) -> io::Result<NodeSpec> {
@@ -184,7 +191,7 @@ pub(crate) fn splits(partitions: u64) -> Vec<Bytes> {
     (1..partitions).map(|number| (u64::MAX / partitions * number).to_be_bytes().to_vec().into()).collect()
 }
 
-fn key(number: u64) -> Bytes {
+pub(crate) fn key(number: u64) -> Bytes {
     xxh3_128(&number.to_le_bytes()).to_be_bytes().to_vec().into()
 }
 
