@@ -34,6 +34,20 @@ impl Slots {
         self.acquire_on(|| groups.routes().locate_key(key).map(|to| to.nodes.to_vec()).unwrap_or_default()).await
     }
 
+    /// Returns a slot that counts on all of `nodes`. Transfers could otherwise wait for each other's sinks. The slot
+    /// that the caller `holds` is kept if it does so.
+    pub(super) async fn acquire_covering<'a>(&'a self, nodes: Vec<NodeId>, holds: Option<Slot<'a>>) -> Slot<'a> {
+        let covers = |slot: &Slot<'_>| {
+            let counted = lock(&self.0).used[usize::from(slot.number)].clone().unwrap_or_default();
+            nodes.iter().all(|node| counted.contains(node))
+        };
+
+        match holds.filter(covers) {
+            Some(slot) => slot,
+            None => self.acquire_on(|| nodes.clone()).await,
+        }
+    }
+
     async fn acquire_on(&self, find_nodes: impl Fn() -> Vec<NodeId>) -> Slot<'_> {
         loop {
             let nodes = find_nodes();
@@ -63,20 +77,6 @@ impl State {
     }
 }
 
-impl<'a> Slot<'a> {
-    /// Exchanges the slot unless it counts on all of `nodes`. Transfers could otherwise wait for each other's sinks.
-    pub(super) async fn covering(self, nodes: Vec<NodeId>) -> Slot<'a> {
-        let slots = self.slots;
-        let counted = lock(&slots.0).used[usize::from(self.number)].clone().unwrap_or_default();
-        if nodes.iter().all(|node| counted.contains(node)) {
-            return self;
-        }
-
-        drop(self);
-        slots.acquire_on(|| nodes.clone()).await
-    }
-}
-
 impl Drop for Slot<'_> {
     fn drop(&mut self) {
         let mut state = lock(&self.slots.0);
@@ -96,7 +96,7 @@ mod tests {
         let acquire = |node| slots.acquire_on(move || vec![NodeId(node)]).now_or_never().unwrap();
         let others = [9; STREAMS_PER_NODE].map(acquire);
 
-        let mut waiting = Box::pin(acquire(1).covering(vec![NodeId(1), NodeId(9)]));
+        let mut waiting = Box::pin(slots.acquire_covering(vec![NodeId(1), NodeId(9)], Some(acquire(1))));
         assert!(waiting.as_mut().now_or_never().is_none());
 
         drop(others);

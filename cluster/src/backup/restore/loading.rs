@@ -53,7 +53,8 @@ impl Load<'_> {
         let cluster = self.restorer.cluster;
         let range = &self.part.range;
 
-        let mut slot = slots.acquire(&cluster.groups, &range.start).await;
+        // The wait for the first slot is long, so the record is read afterwards.
+        let mut first_slot = Some(slots.acquire(&cluster.groups, &range.start).await);
         let mut record = locate(cluster, &range.start).await?;
 
         let mut attempt = 0;
@@ -69,7 +70,10 @@ impl Load<'_> {
                 }
             } else {
                 cluster.context.sleep(cluster.context.poll_interval() * attempt as u32).await;
-                slot = slot.covering(receivers.iter().map(|member| member.node).collect()).await;
+
+                // Only the transfer has a sink, so the next range can start while this range commits.
+                let nodes = receivers.iter().map(|member| member.node).collect();
+                let _slot = slots.acquire_covering(nodes, first_slot.take()).await;
                 self.transfer(&record, import, receivers).await?;
             }
             record = describe(cluster, record.group()).await?;

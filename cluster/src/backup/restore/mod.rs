@@ -19,14 +19,18 @@ use super::{Backup, BackupError, Blocking, Job, OpenInput};
 use crate::backup::ClusterClient;
 use crate::catalog::{Amendment, Claim, Restore};
 use crate::controller::Splitter;
+use crate::erased::concurrent::join_all;
 use crate::error::Rejection;
 use crate::partition::{Import, ImportStep};
 use crate::recovery::generation_after;
 use bytes::Bytes;
 use futures_lite::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 use source::Source;
 use steps::{amend, announce, current_state, inspect, locate, persist, retry, step_import};
+
+/// Maximum number of partitions that are split or inspected at once. Their steps share the writes to the log.
+const PREPARATIONS_MAX: usize = 32;
 
 /// A call that has claimed the restore.
 struct Restorer<'a> {
@@ -163,13 +167,31 @@ impl Restorer<'_> {
             return Ok(());
         }
 
-        for part in &self.parts {
-            retry(self.cluster, || self.begin_import(part)).await?;
-        }
+        self.begin_imports(&self.parts, PREPARATIONS_MAX).await?;
         self.check_unwritten().await?;
 
         layout::wait_for_sizes(self.cluster, &self.parts).await;
         amend(self.cluster, Amendment::LoadRestore(self.claim)).await
+    }
+
+    /// Starts with the middle range. No partition then has keys on both sides of it, so the splits and merges of the two
+    /// sides cannot conflict.
+    fn begin_imports<'a>(&'a self, parts: &'a [Part], concurrency: usize) -> BoxFuture<'a, Result<(), BackupError>> {
+        let begin = move |part| retry(self.cluster, move || self.begin_import(part));
+
+        Box::pin(async move {
+            if concurrency > 1
+                && let (left, [middle, right @ ..]) = parts.split_at(parts.len() / 2)
+            {
+                begin(middle).await?;
+                try_join(self.begin_imports(left, concurrency / 2), self.begin_imports(right, concurrency / 2)).await?;
+            } else {
+                for part in parts {
+                    begin(part).await?;
+                }
+            }
+            Ok(())
+        })
     }
 
     async fn begin_import(&self, part: &Part) -> Result<(), BackupError> {
@@ -183,10 +205,16 @@ impl Restorer<'_> {
     /// A node accepts writes until it learns of the restore. An importing partition accepts none, and no call installs
     /// data before this check has passed, so the check finds exactly those writes.
     async fn check_unwritten(&self) -> Result<(), BackupError> {
-        for part in &self.parts {
-            let inspection = || persist(self.cluster, || inspect(self.cluster, &part.range.start));
-            if retry(self.cluster, inspection).await?.has_data {
-                return self.give_way(part).await;
+        let cluster = self.cluster;
+
+        for parts in self.parts.chunks(PREPARATIONS_MAX) {
+            let keys = parts.iter().map(|part| &part.range.start);
+            let inspections = keys.map(|key| retry(cluster, move || persist(cluster, move || inspect(cluster, key))));
+
+            for (part, inspection) in parts.iter().zip(join_all(inspections).await) {
+                if inspection?.has_data {
+                    return self.give_way(part).await;
+                }
             }
         }
         Ok(())
