@@ -6,10 +6,10 @@ from runner import install
 from runner.programs import FIXED_GROUPS, OURS, RIVALS, Case, Program, Window
 
 from . import chart, reads, records
-from .bench import MIX_CLIENTS, MIX_GROUPS, sample_of
+from .bench import sample_of
 from .host import Host, Step
 from .markdown import MISSING, number, ratio, table, with_spread
-from .results import Origin, Results, Sample
+from .results import Results, Sample
 
 NAMES = {
     OURS: "Raftyard",
@@ -73,42 +73,22 @@ def full_table(results: Results) -> str:
     return table(headings, (row(name, groups) for name, groups in _systems()))
 
 
-def headline(results: Results, stores: Results | None, mixes: Results | None, read_results: Results | None) -> str:
-    """The comparison of real stores comes first. Other subjects appear only if they share the origin of `results`."""
-    headings = ["Groups", "Clients", *(NAMES[name] for name in LIBRARIES), "Raftyard / dragonboat"]
-    rows = [
-        _headline_row(results, groups, clients, [_case(name, groups, clients) for name in LIBRARIES])
+def headline(stores: Results, results: Results, read_results: Results | None) -> str:
+    """The comparison of real stores comes first. The reads appear only if they share the origin of `results`."""
+    without_store = [
+        ["Writes", *_headline_row(results, groups, clients, [_case(name, groups, clients) for name in LIBRARIES])]
         for groups in GROUP_COUNTS
         for clients in CLIENT_COUNTS
     ]
 
-    others = []
     if read_results and read_results.origin == results.origin:
         groups = reads.GROUP_COUNTS[0]
         cases = [reads.case(name, groups) for name in ("store", reads.RIVAL)]
-        others.append(["Linearizable reads", *_headline_row(read_results, groups, reads.CLIENTS, cases)])
-    if stores:
-        return _headline_with_stores(stores, [*(["Writes", *row] for row in rows), *others], results.origin)
-    if mixes and mixes.origin == results.origin:
-        others.append(["Writes, `Cluster` on `LsmStore`", *_headline_row(mixes, MIX_GROUPS, MIX_CLIENTS, ["writes"])])
+        without_store.append(["Linearizable reads", *_headline_row(read_results, groups, reads.CLIENTS, cases)])
 
-    if others:
-        text = table(["Load", *headings], [*(["Writes", *row] for row in rows), *others]) + (
-            "\n\nThe figures are operations per second on three replicas. Writes are durable and have 128 bytes. "
-            "Unless a row names a store, the state machines may block but store nothing, and"
-        )
-    else:
-        text = table(headings, rows, labels=0) + (
-            "\n\nThe figures are durable writes of 128 bytes per second, on three replicas whose state machines may "
-            "block but store nothing."
-        )
-    return f"{text}\n{results.origin.build} uses a `Store`. All nodes and clients share {results.origin.hardware}."
-
-
-def _headline_with_stores(stores: Results, rows_without_store: list[list[str]], their_origin: Origin) -> str:
     headings = ["Load", "Groups", "Clients", *(NAMES[name] for name in LIBRARIES), "Speedup over dragonboat"]
     rows = [[*cells, MISSING, speedup] for *cells, speedup in records.headline_rows(stores)]
-    rows += [[f"{label}, no store", *cells] for label, *cells in rows_without_store]
+    rows += [[f"{label}, no store", *cells] for label, *cells in without_store]
 
     sentences = [
         "Except for p50, the figures are operations per second. Writes have 128 bytes and are durable on three nodes.",
@@ -117,6 +97,8 @@ def _headline_with_stores(stores: Results, rows_without_store: list[list[str]], 
         f"The build is {stores.origin.build}.",
         f"All nodes and clients share {stores.origin.hardware}.",
     ]
+
+    their_origin = results.origin
     if (their_origin.build, their_origin.hardware) != (stores.origin.build, stores.origin.hardware):
         host = "the same host" if their_origin.hardware == stores.origin.hardware else their_origin.hardware
         sentences.append(f'The rows with "no store" are from {their_origin.build}, on {host}.')

@@ -61,7 +61,7 @@ def render() -> dict[Path, str]:
     regions = {name: f"{SUBJECTS[name].table(each)}\n\n{_caption(each, usual)}" for name, each in stored.items()}
     files = {PAGE: _replace(PAGE, {**regions, "origin": _method(list(stored.values()), usual)})}
     if rivals := stored.get("rivals"):
-        headline = comparison.headline(rivals, stored.get("records"), stored.get("mixes"), stored.get("reads"))
+        headline = comparison.headline(stored["records"], rivals, stored.get("reads"))
         files[README] = _replace(README, {"headline": headline})
         if chart := comparison.draw_chart(rivals):
             files[CHART] = chart
