@@ -343,6 +343,14 @@ impl Catalog {
         entry.absorbs.is_some() || Catalog::target_of(entries, &entry.descriptor).is_some()
     }
 
+    /// Returns the commands that cancel the requested merges with which a merge of these partitions would conflict.
+    pub(crate) fn cancel_conflicts(entries: &RangeMap<Entry>, left: &Descriptor, right: &Descriptor) -> Vec<Command> {
+        let targets = [Catalog::target_of(entries, left), entries.get(right.group)];
+        let cancel = |target: &Entry| Some(Command::CancelMerge(target.descriptor.group, target.absorbs?));
+
+        targets.into_iter().flatten().filter_map(cancel).collect()
+    }
+
     fn target_of<'a>(entries: &'a RangeMap<Entry>, source: &Descriptor) -> Option<&'a Entry> {
         entries.before(&source.range.start).filter(|left| left.absorbs == Some(source.group))
     }

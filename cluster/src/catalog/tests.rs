@@ -38,6 +38,26 @@ fn the_report_of_a_child_cancels_the_merge_of_its_parent() {
 }
 
 #[test]
+fn a_merge_is_accepted_after_the_requests_on_either_side_of_it_are_cancelled() {
+    for (earlier, wanted) in [(0, 1), (1, 0)] {
+        let (mut catalog, partitions) = three_partitions();
+        let merge = |index: usize| Command::Merge(partitions[index].clone(), partitions[index + 1].clone());
+        let conflicts = |catalog: &Catalog| {
+            Catalog::cancel_conflicts(&catalog.entries, &partitions[wanted], &partitions[wanted + 1])
+        };
+
+        apply(&mut catalog, merge(earlier)).unwrap();
+        assert!(matches!(apply(&mut catalog, merge(wanted)), Err(Rejection::Conflict(_))));
+
+        for command in conflicts(&catalog) {
+            apply(&mut catalog, command).unwrap();
+        }
+        apply(&mut catalog, merge(wanted)).unwrap();
+        assert!(conflicts(&catalog).is_empty(), "a repetition must not cancel its own request");
+    }
+}
+
+#[test]
 fn a_merge_across_a_reported_child_is_rejected() {
     let (mut catalog, [left, middle, _]) = three_partitions();
     report(&mut catalog, left.split(&key(1), GroupId(9)).1);

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::errors::Cause;
 use std::cmp::Ordering;
+use std::collections::VecDeque;
 use std::io;
-use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ pub(crate) struct Splitter {
     reporter: Arc<Reporter>,
     /// Maximum length of a split key. The four bounds of a merge must fit into one entry of the catalog's log.
     key_bytes_max: usize,
-    reserved_ids: Mutex<Range<u64>>,
+    reserved_ids: Mutex<VecDeque<u64>>,
 }
 
 impl Splitter {
@@ -80,7 +80,7 @@ impl Splitter {
     }
 
     async fn allocate_id(&self) -> Result<GroupId, OperationError> {
-        if let Some(id) = lock(&self.reserved_ids).next() {
+        if let Some(id) = lock(&self.reserved_ids).pop_front() {
             return Ok(GroupId(id));
         }
 
@@ -91,7 +91,8 @@ impl Splitter {
             self.catalog.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
         })?;
 
-        *lock(&self.reserved_ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
+        // Concurrent splits may each have allocated. All of their ids are used, because dense ids need less memory.
+        lock(&self.reserved_ids).extend(first + 1..first + u64::from(IDS_PER_ALLOCATION));
         Ok(GroupId(first))
     }
 

@@ -3,10 +3,11 @@
 use super::steps::{locate_once, persist, retry};
 use crate::backup::file::Part;
 use crate::backup::{BackupError, ClusterClient};
+use crate::catalog::Catalog;
 use crate::controller::{Splitter, View, request_merge};
 use crate::error::OperationError;
 use crate::partition::Record;
-use crate::range::KeyRange;
+use crate::range::{Descriptor, KeyRange};
 use crate::store::units::divided_unit;
 use std::sync::Arc;
 
@@ -53,8 +54,19 @@ async fn unite(cluster: &ClusterClient, range: &KeyRange) -> Result<Arc<Record>,
         // The merge of an earlier attempt may complete between the two reads.
         let right = locate_once(&cluster.groups, end).await?;
         if right.descriptor.range.start == end {
+            cancel_conflicts(cluster, &left.descriptor, &right.descriptor).await;
             request_merge(&cluster.catalog, &cluster.groups, &left.descriptor, &right.descriptor).await?;
         }
+    }
+}
+
+/// A merge that was requested before the restore would block this merge, and can never start if its source is importing.
+/// If a cancellation fails, the merge is rejected and is tried again.
+async fn cancel_conflicts(cluster: &ClusterClient, left: &Descriptor, right: &Descriptor) {
+    let commands = Catalog::cancel_conflicts(&cluster.catalog.view().entries, left, right);
+
+    for command in commands {
+        let _ = cluster.catalog.command(&command, cluster.context.call_timeout()).await;
     }
 }
 
