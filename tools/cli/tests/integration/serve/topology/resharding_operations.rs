@@ -35,6 +35,7 @@ fn the_admin_port_and_the_log_report_a_resharding() {
     assert!(get(admin, "/").1.contains("resharding to 100 groups ("));
 
     cluster.signal(2, Signal::CONT);
+    assert!(!cluster.wait_for_moved_slots(0, u64::MAX), "the resharding finishes");
     wait_until("the end is logged", || cluster.log(0).contains("the resharding to 100 groups has finished"));
     assert!(cluster.log(0).contains("resharding from 16 to 100 groups"));
     assert_eq!(remaining_slots(), Some(0.0));
