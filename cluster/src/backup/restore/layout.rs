@@ -60,8 +60,8 @@ async fn unite(cluster: &ClusterClient, range: &KeyRange) -> Result<Arc<Record>,
     }
 }
 
-/// A merge that was requested before the restore would block this merge, and can never start if its source is importing.
-/// If a cancellation fails, the merge is rejected and is tried again.
+/// A merge that was requested before the restore would block this merge, and can never start if its source is
+/// importing. If a cancellation fails, this merge is rejected and is tried again.
 async fn cancel_conflicts(cluster: &ClusterClient, left: &Descriptor, right: &Descriptor) {
     let commands = Catalog::cancel_conflicts(&cluster.catalog.view().entries, left, right);
 

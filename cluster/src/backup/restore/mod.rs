@@ -174,8 +174,8 @@ impl Restorer<'_> {
         amend(self.cluster, Amendment::LoadRestore(self.claim)).await
     }
 
-    /// Starts with the middle range. No partition then has keys on both sides of it, so the splits and merges of the two
-    /// sides cannot conflict.
+    /// Starts with the middle range. No partition then has keys on both sides of it, so the splits and merges of the
+    /// two sides cannot conflict.
     fn begin_imports<'a>(&'a self, parts: &'a [Part], concurrency: usize) -> BoxFuture<'a, Result<(), BackupError>> {
         let begin = move |part| retry(self.cluster, move || self.begin_import(part));
 

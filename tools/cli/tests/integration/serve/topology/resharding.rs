@@ -31,8 +31,8 @@ impl Cluster {
 
     /// Waits until some slots have moved. Returns false if the resharding has already finished.
     ///
-    /// Slots move in hundreds of consecutive steps, whose total duration depends on the host's load. The timeout detects
-    /// a stall, so it applies to each advance.
+    /// Slots move in hundreds of consecutive steps, whose total duration depends on the host's load. The timeout
+    /// detects a stall, so it applies to each advance.
     pub(super) fn wait_for_moved_slots(&self, index: usize, slots: u64) -> bool {
         let mut moved_before = None;
 
