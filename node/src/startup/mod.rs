@@ -53,6 +53,10 @@ pub(crate) fn start(settings: &NodeSettings, machines: Arc<dyn StateMachineFacto
     // is the setting that the user must change.
     let cpus =
         if config.pin && options.cpus.is_empty() { preflight::cpus(config.cores)? } else { options.cpus.clone() };
+    if !options.cpus.is_empty() {
+        // The cores would fail only after the logs have been redistributed.
+        raftyard_runtime::driver::check_pins(&cpus).map_err(OpenError::of_core)?;
+    }
     preflight::raise_descriptor_limit(config.cores, config.peers.len())?;
     let selection = Selection::for_host(options.io_driver, needs_executor(&*machines), config.cores)?;
 

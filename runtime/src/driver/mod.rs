@@ -316,6 +316,19 @@ impl CoreRunning {
     }
 }
 
+/// Tries to pin a temporary thread to the CPU of each core. An isolated CPU works, although [`cpus`] lacks it.
+///
+/// # Errors
+/// Fails with the error that the first such core would have at its start.
+pub fn check_pins(cpus: &[usize]) -> Result<(), StartError> {
+    let pin_all = || (0..).zip(cpus).try_for_each(|(core, cpu)| thread::pin(CoreId(core), Some(*cpu)));
+
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, pin_all).map_err(StartError::Thread)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
 /// Returns the CPUs that this process may use, in the order in which cores are pinned to them.
 #[must_use]
 pub fn cpus() -> Vec<usize> {

@@ -133,7 +133,7 @@ struct Read {
 }
 
 /// Pins this thread, if `cpu` is set.
-fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartError> {
+pub(super) fn pin(core: crate::core::port::CoreId, cpu: Option<usize>) -> Result<(), StartError> {
     match cpu {
         Some(cpu) if !core_affinity::set_for_current(core_affinity::CoreId { id: cpu }) => {
             Err(StartError::Pin { core, cpu })

@@ -83,6 +83,18 @@ fn port_in_use_is_reported() {
 }
 
 #[test]
+fn a_missing_cpu_is_rejected_before_the_directory_is_touched() {
+    let dir = temp_dir();
+    let data_dir = dir.path().join("node");
+
+    let builder = raftyard::Node::builder(NodeId(1), &data_dir).cpus([1023]);
+    let error = builder.open(|_| crate::support::echo::Echo::default()).expect_err("the host has fewer CPUs");
+
+    assert!(error.to_string().contains("can't be pinned to CPU 1023"), "{error}");
+    assert!(!data_dir.exists());
+}
+
+#[test]
 fn more_pinned_cores_than_cpus_are_rejected() {
     let dir = temp_dir();
     let listen = (Ipv4Addr::LOCALHOST, 1024).into();
