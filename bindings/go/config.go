@@ -15,7 +15,7 @@ type Config struct {
 	ID uint64
 	// Dir is created for the node's log. It must be on a disk, unless a test sets the option "durability" to "none".
 	Dir string
-	// Listen is the address for other nodes, such as "10.0.0.1:7000" or ":7000". Each further core uses the next port.
+	// Listen is the address for other nodes, such as "10.0.0.1:7000" or ":7000". All cores share it.
 	// Without a host, the node listens on IPv4 and IPv6.
 	Listen string
 	// Peers lists the other nodes, and may include this node. For [OpenCluster], it lists all initial nodes instead.
@@ -43,7 +43,7 @@ type Config struct {
 	// IsShortQuery, if set, selects the queries that a [PartitionStore] serves within microseconds, such as lookups in
 	// memory. If this node serves such a query, it saves two thread switches and is still linearizable. It runs on the
 	// goroutine that sends the request or on the one that delivers results, so it delays other requests and Close. No
-	// timeout interrupts it. The function must not block or keep its arguments.
+	// timeout interrupts it. The function must not block or keep its arguments. SerialReads turns short queries off.
 	IsShortQuery func(key, query []byte) bool
 	// ReuseBuffers saves an allocation per command on every replica. The byte slices that Apply receives are then
 	// overwritten after it returns, so it must copy the bytes that it keeps. A response may still refer to them.

@@ -101,7 +101,7 @@ func (h *host) CloseGracefully(timeout time.Duration) error {
 	return h.Close()
 }
 
-// Port returns the port on which the node's first core listens.
+// Port returns the port that all cores of the node share.
 func (h *host) Port() int { return h.port }
 
 // SetDraining starts or stops handing this node's leaderships to other voters. Close waits up to five seconds

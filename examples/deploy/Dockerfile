@@ -24,7 +24,7 @@ USER 10001:10001
 WORKDIR /data
 VOLUME /data
 ENV RAFTYARD_DATA_DIR=/data/node RAFTYARD_ADMIN=0.0.0.0:26379
-# The client port, the replication port and the admin port. Each additional core uses the next replication port.
+# The client port, the replication port and the admin port.
 EXPOSE 6379 16379 26379
 HEALTHCHECK --interval=10s --start-period=10m CMD ["raftyard", "status"]
 ENTRYPOINT ["raftyard"]

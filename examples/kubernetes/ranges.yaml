@@ -80,6 +80,7 @@ spec:
           startupProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 1800 }
           readinessProbe: { httpGet: { path: /readyz, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
+          # Without a CPU limit, a new node takes a quarter of its host's CPUs, and at most one per 4 GiB of its volume.
           resources: { requests: { cpu: "1", memory: 1Gi } }
           securityContext:
             allowPrivilegeEscalation: false

@@ -80,7 +80,6 @@ spec:
             - { name: RAFTYARD_LOG_FORMAT, value: json }
           ports:
             - { name: clients, containerPort: 6379 }
-            # Each additional core uses the next port.
             - { name: replication, containerPort: 16379 }
             - { name: beacon, containerPort: 19877 }
             - { name: admin, containerPort: 26379 }

@@ -9,7 +9,7 @@ use std::str::FromStr;
 /// A node's addresses and core count. The text form is `10.0.0.1:16379 cores=2 clients=10.0.0.1:6379`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
-    /// The address on which the node's first core listens for other nodes. Each further core uses the next port.
+    /// The address at which all cores of the node accept other nodes.
     pub address: Address,
     /// The node's number of cores, if known.
     pub cores: Option<u16>,

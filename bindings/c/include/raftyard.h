@@ -1508,8 +1508,7 @@ raftyard_code raftyard_node_hand_over(const struct raftyard_node *node,
 // callbacks.
 void raftyard_node_free(struct raftyard_node *node);
 
-// Returns the port on which the node's first core listens, or 0 if `node` is null. Each further core uses the next
-// port.
+// Returns the port that all cores of the node share, or 0 if `node` is null.
 uint16_t raftyard_node_port(const struct raftyard_node *node);
 
 // Returns the number of the node's cores, or 0 if `node` is null.

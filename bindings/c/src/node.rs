@@ -197,8 +197,7 @@ pub unsafe extern "C" fn raftyard_node_free(node: *mut Node) {
     }
 }
 
-/// Returns the port on which the node's first core listens, or 0 if `node` is null. Each further core uses the next
-/// port.
+/// Returns the port that all cores of the node share, or 0 if `node` is null.
 #[unsafe(no_mangle)]
 pub extern "C" fn raftyard_node_port(node: Option<&Node>) -> u16 {
     node.map_or(0, |node| node.port)

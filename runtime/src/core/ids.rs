@@ -5,8 +5,7 @@ use std::fmt;
 /// The core that multiplexes the heartbeats of its node.
 pub(super) const MULTIPLEXER: CoreId = CoreId(0);
 
-/// The number of a core within its node, starting at 0. The core's port is the port in the node's `listen` setting plus
-/// this number.
+/// The number of a core within its node, starting at 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CoreId(pub u16);
 

@@ -82,7 +82,8 @@ public:
     // Returns false if the store cannot scan.
     virtual bool scan_pairs(Range, Direction, const PairVisitor &) { return false; }
     virtual size_t unit_length(std::string_view) const { return 0; }
-    // Return true if `read` needs only microseconds for a query. It then runs on the thread that awaits its request.
+    // Return true if `read` needs only microseconds for a query. It then runs on the thread that sends the request or
+    // delivers its result, unless `accepts_concurrent_reads` is false.
     virtual bool is_short_query(std::string_view /*key*/, std::string_view /*query*/) const noexcept { return false; }
     virtual bool accepts_concurrent_batches() const { return false; }
     virtual bool accepts_concurrent_reads() const { return true; }
