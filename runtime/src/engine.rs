@@ -10,6 +10,7 @@ use crate::core::CoreLayout;
 use crate::core::jobs::{Done, Job, Lane};
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
+use crate::request::Answer;
 use crate::store::{SharedStore, Store, StoreEngines};
 use crate::threads::readers::{Query, Readers};
 use crate::threads::{Task, Threads};
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
 use std::fmt;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::{Wake, Waker};
@@ -591,7 +593,11 @@ struct Submitted {
 
 impl Task for Submitted {
     fn run(self) -> Option<Waker> {
-        self.mailbox.push_results([self.job.run()]);
+        let mut done = self.job.run();
+        let answer = done.take_proposal_answer();
+
+        self.mailbox.push_results([done]);
+        answer.into_iter().for_each(deliver);
         Some(self.mailbox.into())
     }
 
@@ -614,8 +620,14 @@ impl Task for Submitted {
     fn run_batch(batch: Vec<Submitted>) {
         let (jobs, mailboxes): (Vec<_>, Vec<_>) = batch.into_iter().map(|task| (task.job, task.mailbox)).unzip();
         let mut results = Job::run_batch(jobs).into_iter();
+        let mut answers = Vec::new();
+
         for same_core in mailboxes.chunk_by(Arc::ptr_eq) {
-            same_core[0].push_results(results.by_ref().take(same_core.len()));
+            same_core[0].push_results(results.by_ref().take(same_core.len()).map(|mut done| {
+                answers.extend(done.take_proposal_answer());
+                done
+            }));
+            answers.drain(..).for_each(deliver);
             same_core[0].wake_by_ref();
         }
     }
@@ -628,8 +640,12 @@ impl Query for Submitted {
         (self.mailbox, self.job.run())
     }
 
+    fn prefetch(&self, depth: usize) {
+        self.job.prefetch(depth);
+    }
+
     fn deliver(results: &mut Vec<Self::Result>) {
-        results.iter_mut().for_each(|(_, done)| done.respond());
+        results.iter_mut().filter_map(|(_, done)| done.take_read_answer()).for_each(deliver);
         let mut results = results.drain(..).peekable();
 
         while let Some(mailbox) = results.peek().map(|(mailbox, _)| Arc::clone(mailbox)) {
@@ -637,6 +653,13 @@ impl Query for Submitted {
             mailbox.push_results(same_core.map(|(_, done)| done));
             mailbox.wake();
         }
+    }
+}
+
+/// Runs the caller's waker, whose panic would otherwise leave the pool's jobs waiting for this thread.
+fn deliver(answer: Answer) {
+    if catch_unwind(AssertUnwindSafe(|| answer.deliver())).is_err() {
+        tracing::error!("the waker of a request has panicked");
     }
 }
 

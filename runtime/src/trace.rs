@@ -46,8 +46,7 @@ pub enum TracePoint {
     /// The leader has decoded this follower's acknowledgement of the entry. This stage is reported only if the entry
     /// was not committed yet.
     Acknowledged(NodeId),
-    /// The leader's state machine has applied the entry. This stage is not reported if the state machine is an
-    /// `Engine`.
+    /// The leader's state machine, engine or store has applied the entry.
     Applied,
 }
 

@@ -31,9 +31,13 @@ use tempfile::TempDir;
 const ROUNDS: usize = 40;
 /// A mutex is busy if it is taken this often. Periodic work, and work that is done once for many batches, stay below.
 const BUSY_MIN: usize = ROUNDS * 3 / 4;
-/// Each mutex in the first two files belongs to one request, so its address is soon reused. The last file is the store.
-const EXEMPT_FILES: [&str; 3] =
-    ["runtime/src/relay.rs", "runtime/src/core/machine/claim.rs", "cluster/src/testing/memory.rs"];
+/// Each mutex in the runtime's files belongs to one request, so its address is soon reused. The last file is the store.
+const EXEMPT_FILES: [&str; 4] = [
+    "runtime/src/relay.rs",
+    "runtime/src/core/machine/shared_reply.rs",
+    "runtime/src/core/machine/claim.rs",
+    "cluster/src/testing/memory.rs",
+];
 
 /// The texts that indicate an uncounted lock, each with the modules that may contain it. No steady request reaches
 /// these locks. A channel has a lock inside.

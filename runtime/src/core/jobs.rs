@@ -8,6 +8,7 @@ use super::machine::engine::{EngineCell, EngineWork};
 use super::machine::query::QueryWork;
 use super::machine::store::{apply_together, runs_alone};
 use super::machine::{MachineFailed, OpenedMachine};
+use crate::request::Answer;
 use crate::store::{ConcurrentReads, Gauge, SharedStore};
 use crate::sync::work_for;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use raftyard_raft::{Base, Entry, GroupId, LogIndex};
 use raftyard_storage::prefetch::prefetch;
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
-use std::cell::{Ref, RefCell};
+use std::cell::{Ref, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
@@ -129,13 +130,15 @@ impl Job {
         matches!(self.work, Work::Call(_) | Work::Alone(_))
     }
 
-    /// Prefetches the memory that is `depth` pointers away from the work of an engine's job.
+    /// Prefetches the memory that is `depth` pointers away from the work of an engine's job or of a read.
     #[inline]
     pub(crate) fn prefetch(&self, depth: usize) {
         match (&self.work, depth) {
             (Work::Engine(work), 0) => prefetch(&**work),
             (Work::Engine(work), 1) => work.prefetch_parts(),
             (Work::Engine(work), _) => work.prefetch_arguments(),
+            (Work::Read(work), 0) => prefetch(&**work),
+            (Work::Read(work), 1) => work.prefetch_parts(),
             _ => {}
         }
     }
@@ -188,12 +191,20 @@ impl fmt::Debug for Done {
 }
 
 impl Done {
-    /// Responds to the caller of a concurrent read, which then does not wait for the core's next turn. The core still
+    /// Takes the answer to a concurrent read, whose caller then does not wait for the core's next turn. The core still
     /// needs this result, and responds itself if this method is not called.
-    pub fn respond(&mut self) {
-        if let Finished::Read(work) = &mut self.0 {
-            work.respond();
-        }
+    #[inline]
+    pub fn take_read_answer(&mut self) -> Option<Answer> {
+        if let Finished::Read(work) = &mut self.0 { work.take_answer() } else { None }
+    }
+
+    /// Like [`take_read_answer`](Done::take_read_answer), for a proposal that was the only one of its core.
+    ///
+    /// Deliver the answer only after this result is in the core's mailbox. The caller's next request then finds the
+    /// entry applied.
+    #[inline]
+    pub fn take_proposal_answer(&mut self) -> Option<Answer> {
+        if let Finished::Work(work) = &mut self.0 { work.take_answer() } else { None }
     }
 
     /// The result for a job that was dropped because the core that should have run it is gone.
@@ -205,6 +216,25 @@ impl Done {
     #[inline]
     pub(super) fn work(&self) -> Option<&EngineWork> {
         if let Finished::Work(work) = &self.0 { Some(work) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        match &self.0 {
+            Finished::Work(work) => prefetch(&**work),
+            Finished::Read(work) => prefetch(&**work),
+            Finished::Other(_) => {}
+        }
+    }
+
+    /// Prefetches the allocations to which the job's work points.
+    #[inline]
+    pub(super) fn prefetch_parts(&self) {
+        match &self.0 {
+            Finished::Work(work) => work.prefetch_parts(),
+            Finished::Read(work) => work.claim.prefetch(),
+            Finished::Other(_) => {}
+        }
     }
 
     fn of(outcome: Outcome) -> Done {
@@ -407,6 +437,18 @@ impl Jobs {
         let mut queue = self.0.borrow_mut();
         queue.count += 1;
         queue.waiting.push_back(Job { lane, core, work });
+    }
+
+    /// The first job that a proposal may wait for, among the jobs that the driver has yet to take. Submit no job while
+    /// it is borrowed.
+    pub(super) fn awaited_work(&self) -> Option<RefMut<'_, EngineWork>> {
+        RefMut::filter_map(self.0.borrow_mut(), |queue| {
+            queue.waiting.iter_mut().find_map(|job| match &mut job.work {
+                Work::Engine(work) | Work::Store { work, .. } if work.needs_responses => Some(&mut **work),
+                _ => None,
+            })
+        })
+        .ok()
     }
 
     /// The next job for the driver.

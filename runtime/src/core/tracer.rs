@@ -1,6 +1,8 @@
 //! Takes the timestamps of a [`Trace`] on one core. The tracer returns no time to the core, so the core's behaviour never depends
 //! on the tracer's clock. All hooks are cold, so a core without a trace pays only one branch per hook.
 
+use crate::relay::on_reply;
+use crate::request::{Applied, ProposeError, Reply};
 use crate::trace::{Trace, TracePoint};
 use raftyard_raft::{Body, Entries, GroupId, Instant, LogIndex, Message, NodeId, Raft, Role};
 use raftyard_storage::wal::BatchSeq;
@@ -91,6 +93,31 @@ impl Tracer {
         if raft.role() == Role::Leader {
             self.stamp_sampled(raft.group(), before.0 + 1..=last.0, TracePoint::Applied);
         }
+    }
+
+    /// Stamps an entry as applied just before its caller gets the response, which a job may send before the core knows.
+    #[cold]
+    pub(super) fn stamp_response(
+        &self,
+        group: GroupId,
+        index: LogIndex,
+        reply: &mut Reply<Result<Applied, ProposeError>>,
+    ) {
+        if !self.trace.samples(group, index) {
+            return;
+        }
+
+        let Tracer { node, clock, .. } = *self;
+        let trace = self.trace.clone();
+        let caller = std::mem::replace(reply, asyncband::oneshot::channel().0);
+
+        *reply = on_reply(move |result: Option<Result<_, _>>| {
+            let Some(result) = result else { return };
+            if result.is_ok() {
+                trace.push(group, index, node, TracePoint::Applied, clock());
+            }
+            drop(caller.send(result));
+        });
     }
 
     fn stamp_sampled(&self, group: GroupId, indexes: impl Iterator<Item = u64>, point: TracePoint) {

@@ -205,6 +205,13 @@ impl Driver {
         // Read the clock again, after taking the requests. A lease that was valid before a read was requested proves
         // nothing about that read.
         let now = clock::now();
+
+        // A job may have responded to one of these callers since the results were taken.
+        mailbox.take_results(results);
+        if !results.is_empty() {
+            core.handle_results(now, results);
+        }
+
         for taken in 0..requests.len() {
             if taken % Core::PREFETCH_MAX == 0 {
                 core.prefetch_requests(requests.iter());

@@ -7,8 +7,8 @@
 //!
 //! The last free thread starts another thread before it runs a query. A core never starts a thread.
 
-use super::engine_thread;
 use super::sleepers::{Sleepers, Wakeup};
+use super::{PREFETCHED_POSITIONS, engine_thread};
 use crate::sync::lock;
 use std::collections::VecDeque;
 use std::io;
@@ -27,6 +27,9 @@ pub(crate) trait Query: Send + 'static {
     type Result: Send;
 
     fn run(self) -> Self::Result;
+
+    /// Prefetches the memory that is `depth` pointers away from the query. It must not block.
+    fn prefetch(&self, _depth: usize) {}
 
     /// Must leave `results` empty.
     fn deliver(results: &mut Vec<Self::Result>);
@@ -147,6 +150,7 @@ impl<Q: Query> Shared<Q> {
 
         let mut last_end = None;
         while let Some(query) = state.queue.pop_front() {
+            state.prefetch();
             state.started += 1;
             state.needs_worker = state.is_slow && !state.queue.is_empty();
             if state.is_slow || state.workers == state.threads || state.results.len() >= RESULTS_MAX {
@@ -237,6 +241,15 @@ impl<Q: Query> Shared<Q> {
 }
 
 impl<Q: Query> State<Q> {
+    /// The core has written the queries, so they are not in this CPU's cache.
+    fn prefetch(&self) {
+        for (depth, position) in PREFETCHED_POSITIONS.into_iter().enumerate() {
+            if let Some(query) = self.queue.get(position) {
+                query.prefetch(depth);
+            }
+        }
+    }
+
     fn needs_watcher(&self) -> bool {
         !self.has_watcher && (!self.queue.is_empty() || !self.results.is_empty())
     }

@@ -36,3 +36,11 @@ fn shortcuts_take_the_same_timestamps_as_the_general_code() {
     assert!(general.iter().filter(|event| event.point == TracePoint::Received).count() >= 20);
     assert_eq!(trace_writes(true), general);
 }
+
+#[test]
+fn each_traced_proposal_is_stamped_as_applied_once() {
+    let events = trace_writes(true);
+    let indexes_at = |point| events.iter().filter(move |event| event.point == point).map(|event| event.index);
+
+    assert!(indexes_at(TracePoint::Applied).eq(indexes_at(TracePoint::Proposed)));
+}

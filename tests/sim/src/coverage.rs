@@ -227,6 +227,7 @@ pub const CLASSES: &[&str] = &[
 /// The overlaps between the calls of a store, which a campaign must have seen with and without partitions.
 pub const STORE_CLASSES: &[&str] = &[
     "batch of several groups",
+    "proposal answered by its job",
     "concurrent store started",
     "serial store started",
     "job waited for a lock",

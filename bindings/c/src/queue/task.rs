@@ -96,7 +96,7 @@ impl Task {
     }
 
     /// Ends a successful submission on the thread that has woken the task. Returns false if the queue must poll the
-    /// task. That thread is usually a core, so it must not wait for the lock.
+    /// task. That thread is usually a core or an apply thread, so it must not wait for the lock.
     fn finish_submission(self: &Arc<Task>) -> bool {
         let Ok(mut work) = self.work.try_lock() else { return false };
         let Some(Work { results, submission: Some(_), .. }) = &mut *work else { return false };

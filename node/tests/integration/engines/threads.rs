@@ -10,8 +10,10 @@ use raftyard::{Commands, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{TIMEOUT, free_address, free_port_ranges, wait_until};
 use rustix::thread::sched_getaffinity;
 use std::io;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock, mpsc};
+use std::task::{Context, Wake, Waker};
 
 struct Nothing;
 
@@ -110,6 +112,42 @@ impl Store for Gated {
     fn destroy(&self, _: GroupId) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Reports the name of the thread that wakes it, and then panics.
+struct PanickingWaker(mpsc::Sender<String>);
+
+impl Wake for PanickingWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.send(std::thread::current().name().unwrap().to_owned()).unwrap();
+        panic!("injected panic in a waker");
+    }
+}
+
+#[test]
+fn an_apply_thread_wakes_the_only_proposer_and_survives_its_panic() {
+    let store = Arc::new(Gated::default());
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let builder = Node::builder(NodeId(1), directory.path().join("node")).listen(free_address());
+    let node = builder.segment_bytes(4 << 20).proposal_timeout(TIMEOUT).open_store(Arc::clone(&store)).unwrap();
+
+    let group = node.group(GroupId(1));
+    node.create_group(TestCluster::new(1).group_of_all(group.id())).wait().unwrap();
+    group.wait_for_leader(TIMEOUT).unwrap();
+    group.propose("first").wait().unwrap();
+
+    let (sender, woken) = mpsc::channel();
+    let waker = Waker::from(Arc::new(PanickingWaker(sender)));
+    let gate = store.gate.write().unwrap();
+    let mut write = group.propose("second");
+    assert!(Pin::new(&mut write).poll(&mut Context::from_waker(&waker)).is_pending());
+    drop(gate);
+
+    let thread = woken.recv_timeout(TIMEOUT).unwrap();
+    assert!(thread.starts_with("raftyard-apply"), "{thread}");
+
+    group.propose("third").wait().unwrap();
+    node.shutdown().unwrap();
 }
 
 #[test]

@@ -3,10 +3,8 @@
 use super::Core;
 use crate::core::jobs::{Done, Finished, Outcome};
 use crate::core::machine::MachineFailed;
-use crate::core::machine::engine::EngineWork;
 use crate::core::machine::query::QueryWork;
 use raftyard_raft::Instant;
-use raftyard_storage::prefetch::prefetch;
 use std::collections::VecDeque;
 
 impl Core {
@@ -17,9 +15,9 @@ impl Core {
 
         while !results.is_empty() {
             let count = results.len().min(Self::PREFETCH_MAX);
-            results.iter().skip(count).take(count).filter_map(Done::work).for_each(prefetch);
+            results.iter().skip(count).take(count).for_each(Done::prefetch);
+            results.iter().take(count).for_each(Done::prefetch_parts);
             let works = results.iter().take(count).filter_map(Done::work);
-            works.clone().for_each(EngineWork::prefetch_parts);
             self.host.replicas.prefetch_for_results(works.map(|work| work.row));
             for done in results.drain(..count) {
                 self.handle_done(done);

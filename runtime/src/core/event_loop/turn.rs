@@ -95,6 +95,9 @@ impl Core {
         self.host.log.poll_io(&mut self.host.cx);
         self.calls.end_turn(&mut self.host.call_view());
         self.host.links.flush(&mut self.host.cx.outputs);
+        if self.host.replicas.proposals == 1 {
+            self.host.share_lone_reply();
+        }
         self.end_shutdown();
         self.host.cx.behind = false;
         if let Some(tracer) = &mut self.host.cx.tracer {

@@ -7,6 +7,7 @@ use crate::group::StateMachine;
 use crate::request::{Answer, ReadAnswer, ReadError, Reply, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket, Term};
+use raftyard_storage::prefetch::prefetch_start;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -106,6 +107,9 @@ impl Reads {
         deadline: Option<Instant>,
         reply: ReadReply,
     ) {
+        // The caller has written the query, and the core looks at it when the read is confirmed.
+        query.as_deref().into_iter().for_each(prefetch_start);
+
         let expires = deadline.map_or(times_out, |deadline| deadline.min(times_out));
         let position = self.waiting.iter().rposition(|read| read.expires <= expires).map_or(0, |earlier| earlier + 1);
         self.waiting.insert(position, WaitingRead { wait, query, expires, has_deadline: deadline.is_some(), reply });

@@ -4,7 +4,9 @@ use super::Host;
 use crate::core::context::Phase;
 use crate::core::ids::Row;
 use crate::core::machine::engine::EngineWork;
+use crate::core::machine::shared_reply::SharedReply;
 use crate::core::operations::events::{report_changes, report_members};
+use crate::core::port::Output;
 use crate::core::throughput::Tick;
 
 impl Host {
@@ -35,7 +37,9 @@ impl Host {
             self.replicas.count_waiting(row);
             answered
         };
-        if let Some(tracer) = &self.cx.tracer {
+        if work.reply.take().is_none()
+            && let Some(tracer) = &self.cx.tracer
+        {
             tracer.note_applied_up_to(&self.replicas[row].raft, applied, work.applied);
         }
         // A follower's entries came from the reader's pool.
@@ -50,6 +54,27 @@ impl Host {
         }
         self.readers.note_applied(&self.replicas, row);
         report_members(&mut self.cx, &self.replicas, &mut self.links.outbox(), row, applied);
+    }
+
+    /// Lets a job of this turn respond to the core's only proposal. A busy core is awake anyway, so its jobs save the
+    /// allocations.
+    #[inline(never)]
+    pub(in crate::core) fn share_lone_reply(&mut self) {
+        let Some(mut work) = self.cx.jobs.awaited_work() else { return };
+        let [entry] = &work.entries[..] else { return };
+
+        // The job must not overtake the answer to an earlier proposal.
+        let has_answers = self.cx.outputs.iter().any(|output| matches!(output, Output::Answer(_)));
+        let is_current = work.cell.as_ref().is_some_and(|cell| self.replicas.expects_result_from(work.row, cell));
+        if has_answers || !is_current || work.reply.is_some() {
+            return;
+        }
+
+        let Some(reply) = self.replicas[work.row].reply_for(entry.position()) else { return };
+        if let Some(tracer) = &self.cx.tracer {
+            tracer.stamp_response(work.group, entry.index, reply);
+        }
+        work.reply = Some(SharedReply::new(reply));
     }
 
     /// Submits a replica's pending work to its engine.

@@ -2,6 +2,7 @@
 
 use crate::request::{ReadAnswer, ReadError, Reply};
 use crate::sync::lock;
+use raftyard_storage::prefetch::prefetch;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -30,6 +31,11 @@ impl Claim {
             Some(state) => *state = State { is_taken: AtomicBool::new(false), reply: Mutex::new(Some(reply)) },
             None => *self = Claim::with_reply(reply),
         }
+    }
+
+    #[inline]
+    pub(in crate::core) fn prefetch(&self) {
+        prefetch(&*self.0);
     }
 
     /// Takes the claim for the job. Returns false if the job must skip the read.

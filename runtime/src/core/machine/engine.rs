@@ -2,9 +2,11 @@
 
 use super::claim::Claim;
 use super::feed::feed;
+use super::shared_reply::SharedReply;
 use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
+use crate::request::{Answer, Applied};
 use crate::store::SharedStore;
 use crate::sync::{lock, try_lock};
 use bytes::Bytes;
@@ -82,6 +84,8 @@ pub(in crate::core) struct EngineWork {
     pub(in crate::core) submitted_at: Instant,
     /// Whether a proposal may wait for one of the entries.
     pub(in crate::core) needs_responses: bool,
+    /// The caller of the job's only entry, if that entry is the only proposal of its core.
+    pub(in crate::core) reply: Option<SharedReply>,
     /// Whether the job must call the engine. A job of a store need not do that if it only has entries, if no earlier job can have
     /// closed the engine, and if the core knows the durable position.
     pub(in crate::core) calls_engine: bool,
@@ -118,6 +122,7 @@ impl EngineWork {
             applied: LogIndex(0),
             submitted_at: Instant(0),
             needs_responses: false,
+            reply: None,
             calls_engine: true,
             responses: Ok(Responses::default()),
             durable: None,
@@ -151,6 +156,18 @@ impl EngineWork {
         let Some(cell) = self.cell.take() else { return };
         self.failure = cell.call(|engine| self.call(&mut **engine)).err().map(Box::new);
         self.cell = Some(cell);
+    }
+
+    /// Returns the answer for the shared [`reply`](EngineWork::reply), unless the job or the proposal has failed.
+    #[inline]
+    pub(in crate::core) fn take_answer(&mut self) -> Option<Answer> {
+        let shared = self.reply.as_ref().filter(|_| self.failure.is_none())?;
+        let responses = self.responses.as_mut().ok()?;
+        let Entry { index, term, .. } = *self.entries.first()?;
+
+        let reply = shared.take()?;
+        let response = responses.iter_mut().next().map(std::mem::take).unwrap_or_default();
+        Some(Answer::Propose(reply, Ok(Applied { index, term, response })))
     }
 
     fn call(&mut self, engine: &mut dyn Engine) -> Result<(), MachineFailed> {

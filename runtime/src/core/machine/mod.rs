@@ -9,6 +9,7 @@ pub(crate) mod feed;
 pub(super) mod opening;
 mod position;
 pub(super) mod query;
+pub(super) mod shared_reply;
 pub(super) mod store;
 pub(super) mod witness;
 

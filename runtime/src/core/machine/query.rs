@@ -6,6 +6,7 @@ use crate::request::{Answer, ReadAnswer};
 use crate::store::SharedStore;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex};
+use raftyard_storage::prefetch::prefetch_start;
 use std::sync::Arc;
 
 /// A core reuses these values, so that a read needs no allocation and no reference count that the cores share.
@@ -25,17 +26,22 @@ impl QueryWork {
         QueryWork { store, row: 0, group: GroupId(0), index: LogIndex(0), claim: Claim::default(), data: None }
     }
 
+    /// Prefetches the allocations to which this value points.
+    #[inline]
+    pub(in crate::core) fn prefetch_parts(&self) {
+        self.claim.prefetch();
+        self.data.as_deref().into_iter().for_each(prefetch_start);
+    }
+
     pub(in crate::core) fn run(&mut self) {
         let query = self.data.take().filter(|_| self.claim.start());
         self.data = query.and_then(|query| contain(|| self.store.store.read(self.group, &query)).ok());
     }
 
-    /// Sends the response to the caller, unless the core has failed the read in the meantime.
-    pub(in crate::core) fn respond(&mut self) {
-        if let Some(response) = self.data.take()
-            && let Some(reply) = self.claim.take_reply()
-        {
-            Answer::Read(reply, Ok(ReadAnswer { index: self.index, response })).deliver();
-        }
+    /// Returns the answer for the caller, unless the core has failed the read in the meantime.
+    pub(in crate::core) fn take_answer(&mut self) -> Option<Answer> {
+        let response = self.data.take()?;
+        let reply = self.claim.take_reply()?;
+        Some(Answer::Read(reply, Ok(ReadAnswer { index: self.index, response })))
     }
 }

@@ -3,6 +3,7 @@
 
 mod abandoned_reads;
 mod batching;
+mod lone_proposals;
 mod moves;
 mod slow_jobs;
 mod stalls;

@@ -10,7 +10,7 @@ use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input, Notice, Output};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{GroupOptions, StateMachineFactory};
-use raftyard_runtime::request::Request;
+use raftyard_runtime::request::{Answer, Request};
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::{IoError, IoId, IoOp, WalId};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
@@ -447,8 +447,10 @@ impl SimCluster {
 
     fn run_job(&mut self, addr: CoreAddr, job: Job) {
         IS_RUNNING_JOB.set(true);
-        let done = job.run();
+        let mut done = job.run();
         IS_RUNNING_JOB.set(false);
+
+        done.take_proposal_answer().into_iter().for_each(Answer::deliver);
         self.input(addr, Input::Mail(Request::Done(done)));
     }
 }

@@ -9,6 +9,7 @@ use super::spec::{CoreSetup, Spec};
 use asyncband::oneshot;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId};
+use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId, Notice};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{CoreStatus, GroupConfig, GroupOptions, GroupStatus, Joining, StateMachineFactory};
@@ -188,6 +189,11 @@ impl SingleCore {
 
     pub(crate) fn run_next_job(&mut self) {
         self.cluster.run_next_job();
+    }
+
+    /// Removes the oldest pending job. The core waits for its result.
+    pub(crate) fn take_next_job(&mut self) -> Job {
+        self.cluster.jobs.pop_front().expect("a job is pending").1
     }
 
     /// Runs the oldest pending job of a group, if it has one.

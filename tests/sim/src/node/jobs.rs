@@ -6,7 +6,7 @@ use crate::node::threads::Threads;
 use crate::world::{Event, World};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Done, Job, Lane};
-use raftyard_runtime::request::Request;
+use raftyard_runtime::request::{Answer, Request};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -128,7 +128,7 @@ impl World {
                     let assignment = Assignment { jobs: vec![(lane, core)], batch_of: None };
                     self.start_thread(node, assignment, || {
                         let mut done = job.run();
-                        done.respond();
+                        done.take_read_answer().into_iter().for_each(Answer::deliver);
                         vec![done]
                     })?;
                 }
@@ -192,9 +192,15 @@ impl World {
         batch_of.map_or(Ok(()), |core| self.start_batch(node, core))
     }
 
-    fn finish_job(&mut self, node: usize, lane: Lane, core: usize, done: Done) {
+    fn finish_job(&mut self, node: usize, lane: Lane, core: usize, mut done: Done) {
         if let Some(cores) = &self.nodes[node].core {
+            let answer = done.take_proposal_answer();
             cores.post(core, Request::Done(done));
+
+            if let Some(answer) = answer {
+                self.coverage.record("proposal answered by its job");
+                answer.deliver();
+            }
         }
         self.turn_soon(node);
         let jobs = &mut self.nodes[node].jobs;

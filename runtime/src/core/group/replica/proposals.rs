@@ -4,8 +4,9 @@ use super::Replica;
 use crate::core::call_cost::{Allowance, CallCost, SlowJob};
 use crate::core::context::Context;
 use crate::core::machine::engine::EngineWork;
+use crate::core::machine::shared_reply::ProposalReply;
 use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick, units_of};
-use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
+use crate::request::{Answer, ProposeError, Unknown};
 use raftyard_raft::{Instant, LogPosition};
 
 /// The units that a group may have in flight while it is not known to be slow.
@@ -18,7 +19,7 @@ const INITIAL_ENGINE_WINDOW: u32 = 64;
 pub(in crate::core::group) struct Pending {
     pub(super) position: LogPosition,
     pub(super) expires: Instant,
-    pub(super) reply: Reply<Result<Applied, ProposeError>>,
+    pub(super) reply: ProposalReply,
     pub(super) work: Work,
 }
 
@@ -60,7 +61,7 @@ impl Replica {
         cx: &mut Context,
         (position, units): (LogPosition, u32),
         expires: Instant,
-        reply: Reply<Result<Applied, ProposeError>>,
+        reply: ProposalReply,
     ) {
         let start = loop {
             match self.pending.back() {
@@ -83,6 +84,11 @@ impl Replica {
         if let Some(lost) = self.pending.pop_back() {
             cx.answer(Answer::Propose(lost.reply, Err(ProposeError::Unknown(Unknown::LeaderChanged))));
         }
+    }
+
+    /// The reply channel of the oldest waiting proposal, if its entry has this position.
+    pub(in crate::core) fn reply_for(&mut self, position: LogPosition) -> Option<&mut ProposalReply> {
+        self.pending.front_mut().filter(|front| front.position == position).map(|front| &mut front.reply)
     }
 
     /// The number of waiting proposals.
