@@ -49,8 +49,8 @@ impl Buffer {
 
     /// Returns the entry of a key, if the buffer has one.
     #[inline]
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<Slice>> {
-        self.entries.get(key).map(to_slice)
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+        self.entries.get(key).map(as_bytes)
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
@@ -72,9 +72,7 @@ impl Buffer {
 
     /// Prepares the CPU's cache for these writes.
     pub(crate) fn prefetch(&self, writes: &[Write<'_>]) {
-        if writes.len() > 1 {
-            self.entries.prefetch(writes.iter().map(|(key, _)| *key));
-        }
+        self.entries.prefetch(writes.iter().map(|(key, _)| *key));
     }
 
     #[inline]
@@ -109,7 +107,7 @@ pub(crate) fn as_bytes<'a>(value: Value<'a, &'a Slice>) -> Option<&'a [u8]> {
 }
 
 #[inline]
-pub(crate) fn to_slice(value: Value<'_, &Slice>) -> Option<Slice> {
+fn to_slice(value: Value<'_, &Slice>) -> Option<Slice> {
     match value {
         Value::Nothing => None,
         Value::Inline(bytes) => Some(Slice::new(bytes)),

@@ -1,6 +1,6 @@
 //! The uncommitted changes of a batch, and the reads that see them.
 
-use crate::buffer::{as_bytes, to_slice};
+use crate::buffer::as_bytes;
 use crate::journal::operation_bytes;
 use crate::keys::{self, Entry, Span};
 use crate::moment::Moment;
@@ -36,9 +36,9 @@ impl Changes {
         self.records.extend(records.iter().map(entry));
     }
 
-    pub(crate) fn get(&self, moment: &Moment, key: &Slice) -> io::Result<Option<Slice>> {
+    pub(crate) fn get(&self, moment: &Moment, key: &Slice) -> io::Result<Option<Bytes>> {
         match self.writes.get(key) {
-            Some((_, value)) => Ok(to_slice(value)),
+            Some((_, value)) => Ok(as_bytes(value).map(Bytes::copy_from_slice)),
             None if self.cleared.iter().any(|span| span.contains(key)) => Ok(None),
             None => moment.get(key),
         }

@@ -5,7 +5,6 @@ use crate::keys::{self, Span};
 use crate::map::Value;
 use crate::merge::{Layer, Merge};
 use crate::run::{Piece, Run, RunScan, Runs};
-use lsm_tree::Slice;
 use raftyard_cluster::Direction;
 use std::io;
 use std::sync::Arc;
@@ -53,11 +52,16 @@ impl Contents {
         self.runs.iter().flat_map(Run::pieces)
     }
 
-    /// Returns the latest entry that a key has in this many of the newest layers.
+    /// Returns the latest entry that a key has in this many of the newest layers. `copy` converts its value.
     #[inline]
-    pub(crate) fn find(&self, key: &[u8], layers: usize) -> io::Result<Option<Option<Slice>>> {
-        let buffers = self.buffers().map(|buffer| Ok(buffer.get(key)));
-        let runs = self.runs.iter().rev().map(|run| run.get(key));
+    pub(crate) fn find<T>(
+        &self,
+        key: &[u8],
+        layers: usize,
+        copy: impl Fn(&[u8]) -> T,
+    ) -> io::Result<Option<Option<T>>> {
+        let buffers = self.buffers().map(|buffer| Ok(buffer.get(key).map(|value| value.map(&copy))));
+        let runs = self.runs.iter().rev().map(|run| Ok(run.get(key)?.map(|value| value.as_deref().map(&copy))));
 
         buffers.chain(runs).take(layers).find_map(Result::transpose).transpose()
     }

@@ -93,7 +93,7 @@ fn look_up(candidates: &[Candidate<'_>], total: u64) -> io::Result<Vec<Weight>> 
         end += bytes;
         let shares = std::iter::from_fn(|| positions.next_if(|position| *position < end)).count() as u64;
 
-        if shares > 0 && !is_deletion && contents.find(key, *depth)?.is_none() {
+        if shares > 0 && !is_deletion && contents.find(key, *depth, |_| ())?.is_none() {
             current.push((key.clone(), shares * share));
         }
     }

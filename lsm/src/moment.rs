@@ -7,6 +7,7 @@ use crate::run::Runs;
 use crate::tree::Tree;
 use lsm_tree::Slice;
 use raftyard_cluster::{Direction, KeyRange};
+use raftyard_node::Bytes;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,11 +43,11 @@ impl Moment {
     }
 
     #[inline]
-    pub(crate) fn get(&self, key: &Slice) -> io::Result<Option<Slice>> {
+    pub(crate) fn get(&self, key: &Slice) -> io::Result<Option<Bytes>> {
         let index = self.parts.partition_point(|(tree, _)| keys::compare(&tree.span.end, key).is_le());
         let Some((_, contents)) = self.parts.get(index) else { return Ok(None) };
 
-        Ok(contents.find(key, usize::MAX)?.flatten())
+        Ok(contents.find(key, usize::MAX, Bytes::copy_from_slice)?.flatten())
     }
 
     /// `spans` must be in ascending order. The result may outlive the view.

@@ -56,9 +56,8 @@ impl<'a> View<'a> {
     pub fn get(&self, key: impl AsRef<[u8]>) -> io::Result<Option<Bytes>> {
         self.check_key(key.as_ref())?;
         let key = keys::data_key(key.as_ref());
-        let value = self.guard(|| self.changes.get(self.moment, &key)).inspect_err(|error| self.note_failure(error))?;
 
-        Ok(value.as_deref().map(Bytes::copy_from_slice))
+        self.guard(|| self.changes.get(self.moment, &key)).inspect_err(|error| self.note_failure(error))
     }
 
     /// Returns the keys and values in `range`.

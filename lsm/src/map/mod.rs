@@ -40,8 +40,13 @@ impl<T: Clone> SharedMap<T> {
         let mut node = &*self.root;
 
         loop {
+            prefetch(node);
+
             match node {
-                Node::Leaf(entries) => return entries.search(key).ok().map(|index| entries.value(index)),
+                Node::Leaf(entries) => {
+                    entries.prefetch_entry(key);
+                    return entries.search(key).ok().map(|index| entries.value(index));
+                }
                 Node::Branch(children) => node = children.object(floor_index(children, key)?),
             }
         }
@@ -57,6 +62,7 @@ impl<T: Clone> SharedMap<T> {
         let mut paths = [(&[][..], &self.root); PREFETCHED_KEYS_MAX];
         let count = paths.iter_mut().zip(keys).map(|((own, _), key)| *own = key).count();
         let paths = &mut paths[..count];
+        prefetch(&*self.root);
 
         // All leaves have the same depth.
         while paths.first().is_some_and(|(_, node)| matches!(***node, Node::Branch(_))) {
@@ -118,6 +124,8 @@ impl<T: Clone> SharedMap<T> {
 
 impl<T: Clone> Node<T> {
     fn floor(&self, key: &[u8]) -> Option<&T> {
+        prefetch(self);
+
         match self {
             Node::Leaf(entries) => Some(entries.object(floor_index(entries, key)?)),
             Node::Branch(children) => {
