@@ -46,6 +46,8 @@ struct Stream {
     length: Option<u64>,
     called_at: Duration,
     changed: flume::Sender<()>,
+    /// The calls that wait for the sink listen on this channel. Dropping it wakes them.
+    progress: (flume::Sender<()>, flume::Receiver<()>),
 }
 
 /// The arguments of the task that receives a stream.
@@ -79,6 +81,7 @@ impl Importer {
                     Ok(()) => ImportReply::Installed,
                     Err(error) => ImportReply::Failed(error.to_string()),
                 };
+                stream.wake_calls();
             }
         };
 
@@ -93,11 +96,23 @@ impl Importer {
             _ => {}
         }
 
-        let mut backoff = self.context.backoff(self.context.poll_interval());
+        let timeout = async {
+            self.context.sleep(self.context.poll_interval()).await;
+            ImportReply::Pending
+        };
+        self.complete_step(id, &call).or(timeout).await
+    }
+
+    async fn complete_step(&self, id: u64, call: &ImportCall) -> ImportReply {
         loop {
-            let reply = lock(&self.streams).get_mut(&id).map(|stream| stream.handle_call(&call, self.context.now()));
-            if reply != Some(ImportReply::Pending) || !backoff.pause().await {
-                return reply.unwrap_or_else(|| ImportReply::Failed("the node no longer has the stream".to_owned()));
+            let handle =
+                |stream: &mut Stream| (stream.handle_call(call, self.context.now()), stream.progress.1.clone());
+            let handled = lock(&self.streams).get_mut(&id).map(handle);
+
+            match handled {
+                Some((ImportReply::Pending, progress)) => progress.recv_async().await.unwrap_or_default(),
+                Some((reply, _)) => return reply,
+                None => return ImportReply::Failed("the node no longer has the stream".to_owned()),
             }
         }
     }
@@ -209,9 +224,14 @@ impl Opened {
 }
 
 impl Stream {
-    const fn new(target: ImportTarget, changed: flume::Sender<()>, called_at: Duration) -> Stream {
+    fn new(target: ImportTarget, changed: flume::Sender<()>, called_at: Duration) -> Stream {
         let state = ImportReply::Pending;
-        Stream { target, state, chunks: OrderedMap::new(), taken: 0, length: None, called_at, changed }
+        let progress = flume::bounded(0);
+        Stream { target, state, chunks: OrderedMap::new(), taken: 0, length: None, called_at, changed, progress }
+    }
+
+    fn wake_calls(&mut self) {
+        self.progress = flume::bounded(0);
     }
 
     fn handle_call(&mut self, call: &ImportCall, now: Duration) -> ImportReply {
@@ -236,7 +256,10 @@ impl Stream {
 
     /// Returns the chunks that have arrived in order, or `None` after the last chunk.
     fn take_chunks(&mut self) -> Option<Vec<Bytes>> {
-        self.state = ImportReply::Accepted;
+        let was_opening = std::mem::replace(&mut self.state, ImportReply::Accepted) == ImportReply::Pending;
+        if was_opening || self.chunks.contains_key(&self.taken) {
+            self.wake_calls();
+        }
         if self.length == Some(self.taken) {
             return None;
         }
@@ -244,5 +267,33 @@ impl Stream {
         let chunks: Vec<_> = (self.taken..).map_while(|number| self.chunks.remove(&number)).collect();
         self.taken += chunks.len() as u64;
         Some(chunks)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Import;
+    use raftyard_node::ReplicaId;
+
+    #[test]
+    fn a_waiting_call_is_woken_exactly_when_the_sink_has_advanced() {
+        let import = Import { generation: 1, bytes: 0 };
+        let target = ImportTarget { group: GroupId(2), replica: ReplicaId(1), import, round: 0 };
+        let mut stream = Stream::new(target, flume::bounded(1).0, Duration::ZERO);
+
+        let wakes = |stream: &mut Stream| {
+            let waiting = stream.progress.1.clone();
+            stream.take_chunks();
+            waiting.is_disconnected()
+        };
+        assert!(wakes(&mut stream), "the sink has opened");
+
+        // A call and the task would otherwise keep waking each other while the first chunk is missing.
+        stream.handle_call(&ImportCall::Write { number: 1, chunk: "b".into() }, Duration::ZERO);
+        assert!(!wakes(&mut stream));
+
+        stream.handle_call(&ImportCall::Write { number: 0, chunk: "a".into() }, Duration::ZERO);
+        assert!(wakes(&mut stream), "the window has moved");
     }
 }
