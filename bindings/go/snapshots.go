@@ -167,15 +167,20 @@ func (s *sourceCallee) closeReader() error {
 	return nil
 }
 
+// A source's buffer grows from this size. A backup reads thousands of snapshots, most of which may be small.
+const firstChunkBytes = 16 << 10
+
 // read returns an empty chunk only at the end. With io.ReadFull, a reader's own io.ErrUnexpectedEOF would look like the
 // end of a complete snapshot.
 func (s *sourceCallee) read(size int) ([]byte, error) {
-	if len(s.chunk) < size {
-		s.chunk = make([]byte, size)
-	}
 	filled := 0
 	for filled < size && !s.hasEnded {
-		count, err := s.Reader.Read(s.chunk[filled:size])
+		if filled == len(s.chunk) {
+			added := min(max(filled, firstChunkBytes), size-filled)
+			s.chunk = append(s.chunk, make([]byte, added)...)
+		}
+
+		count, err := s.Reader.Read(s.chunk[filled:min(size, len(s.chunk))])
 		filled += count
 		if err == io.EOF {
 			s.hasEnded = true

@@ -71,7 +71,8 @@ public:
     bool has_cheap_snapshots() const override { return true; }
     std::unique_ptr<Source> snapshot(Range range) override {
         std::string directory = outgoing_ + "/" + std::to_string(snapshots_++);
-        return std::make_unique<detail::TableSource>(database_, memory_files_, range, directory, decrypts_snapshots());
+        bool is_plaintext = !database_.may_encrypt() || decrypts_snapshots();
+        return std::make_unique<detail::TableSource>(database_, memory_files_, range, directory, is_plaintext);
     }
     std::unique_ptr<Sink> restore(Range range) override {
         return std::make_unique<detail::TableSink>(database_, range, incoming_ + "/" + std::to_string(snapshots_++));

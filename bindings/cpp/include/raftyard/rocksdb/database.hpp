@@ -116,7 +116,8 @@ private:
 
 class Database {
 public:
-    Database(const std::string &directory, rocksdb::Options options) {
+    Database(const std::string &directory, rocksdb::Options options)
+        : may_encrypt_(options.env != rocksdb::Env::Default()) {
         reject_unsafe(options);
 
         auto lowest = std::make_shared<ErrnoCodes>(options.env->GetFileSystem());
@@ -164,6 +165,8 @@ public:
     rocksdb::DB *get() const { return db_.get(); }
     rocksdb::ColumnFamilyHandle *data() const { return data_.get(); }
     rocksdb::ColumnFamilyHandle *records() const { return records_.get(); }
+    // Whether the application has supplied an `Env`.
+    bool may_encrypt() const { return may_encrypt_; }
 
     void sync() const {
         disk_->check_syncable();
@@ -296,6 +299,7 @@ private:
         }
     }
 
+    const bool may_encrypt_;
     std::shared_ptr<WaitForSpace> disk_;
     std::shared_ptr<SyncedFiles> synced_;
     std::shared_ptr<CorruptTables> corrupt_;

@@ -40,45 +40,49 @@ private:
 // Has one file at a time.
 class Scratch {
 public:
-    Scratch(rocksdb::Env &disk, std::atomic<size_t> &memory_files, std::string directory, bool decrypts)
-        : disk_(disk), memory_files_(memory_files), directory_(disk, std::move(directory)), decrypts_(decrypts) {}
+    Scratch(rocksdb::Env &disk, std::atomic<size_t> &memory_files, std::string directory, bool is_plaintext)
+        : disk_(disk), memory_files_(memory_files), directory_(disk, std::move(directory)),
+          is_plaintext_(is_plaintext) {}
 
     // The caller then writes the file to `path()` through `env()`.
     void start_file(const std::string &name) {
-        disk_path_ = directory_.path_of(name);
+        name_ = name;
         if (!memory_.emplace(memory_files_).is_usable() || would_encrypt()) memory_.reset();
     }
 
     rocksdb::Env &env() const { return memory_ ? *rocksdb::Env::Default() : disk_; }
-    std::string path() const { return memory_ ? memory_->path() : disk_path_; }
+    std::string path() const { return memory_ ? memory_->path() : disk_path(); }
 
     // The stream may become a backup, so an encrypted file is sent as it is on the disk.
     FileReader read_file() const {
-        bool is_verbatim = !decrypts_ && is_encrypted(env(), path());
+        bool is_verbatim = !is_plaintext_ && is_encrypted(env(), path());
         return FileReader(is_verbatim ? *rocksdb::Env::Default() : env(), path());
     }
 
     void delete_file() {
         if (memory_) memory_.reset();
-        else check_transfer(disk_.DeleteFile(disk_path_));
+        else check_transfer(disk_.DeleteFile(disk_path()));
     }
 
 private:
+    std::string disk_path() const { return directory_.path_of(name_); }
+
     // An `Env` may encrypt only some files, so the probe has the name of the real file.
     bool would_encrypt() const {
-        if (decrypts_) return false;
+        if (is_plaintext_) return false;
 
-        check_transfer(WriteStringToFile(&disk_, "This file shows whether the Env encrypts.", disk_path_));
-        bool encrypts = is_encrypted(disk_, disk_path_);
-        check_transfer(disk_.DeleteFile(disk_path_));
+        std::string probe = disk_path();
+        check_transfer(WriteStringToFile(&disk_, "This file shows whether the Env encrypts.", probe));
+        bool encrypts = is_encrypted(disk_, probe);
+        check_transfer(disk_.DeleteFile(probe));
         return encrypts;
     }
 
     rocksdb::Env &disk_;
     std::atomic<size_t> &memory_files_;
     const TransferDirectory directory_;
-    const bool decrypts_;
-    std::string disk_path_;
+    const bool is_plaintext_;
+    std::string name_;
     std::optional<MemoryFile> memory_;
 };
 

@@ -40,9 +40,9 @@ struct TableWriter : rocksdb::SstFileWriter {
 class TableSource : public Source {
 public:
     TableSource(const Database &database, std::atomic<size_t> &memory_files, Range range, std::string directory,
-                bool decrypts)
+                bool is_plaintext)
         : database_(database), cursor_(database, range, uncached()),
-          scratch_(*database->GetEnv(), memory_files, std::move(directory), decrypts) {}
+          scratch_(*database->GetEnv(), memory_files, std::move(directory), is_plaintext) {}
 
     Chunk next(size_t bytes_max) override {
         if (reader_) return send_file(std::clamp<size_t>(bytes_max, 1, STEP_BYTES_MAX));
