@@ -115,12 +115,27 @@ class Node:
         return self.connection.send(request)
 
 
-def reserve_port(cleanup: contextlib.ExitStack) -> int:
+def reserve_port(cleanup: contextlib.ExitStack, port: int = 0) -> int:
     """The system gives the port to no other socket, but a node can listen on it because of SO_REUSEADDR."""
     guard = cleanup.enter_context(socket.socket())
     guard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    guard.bind(("127.0.0.1", 0))
+    guard.bind(("127.0.0.1", port))
     return int(guard.getsockname()[1])
+
+
+def reserve_ports(cleanup: contextlib.ExitStack, count: int) -> range:
+    """Reserves consecutive ports."""
+    while True:
+        first = reserve_port(cleanup)
+        ports = range(first, first + count)
+
+        # SO_REUSEADDR would also let the guard share a port that is already reserved.
+        with contextlib.suppress(OSError):
+            for port in ports[1:]:
+                with socket.socket() as probe:
+                    probe.bind(("127.0.0.1", port))
+                reserve_port(cleanup, port)
+            return ports
 
 
 def wait_until(condition: Callable[[], bool], describe: Callable[[], str], seconds: float = WAIT_MAX_SECONDS) -> None:

@@ -3,6 +3,7 @@
 
 Clients append unique tokens to a few keys all the time, and the `Cluster` also splits and merges its partitions. One
 node of the server is rolled back on the way. A node of the `Cluster` cannot be, because its `LsmStore` is converted.
+The server's nodes have different numbers of cores, and must use only one port each for replication in the end.
 Fails if an acknowledged write is lost, if a rejected write is applied, if any write is applied twice, or if the cluster
 stops making progress.
 """
@@ -25,10 +26,21 @@ from collections.abc import Callable, Generator
 from pathlib import Path
 from typing import Literal, Protocol
 
-from example_nodes import TARGET, WAIT_MAX_SECONDS, Connection, Failure, Node, is_ok, reserve_port, wait_until
+from example_nodes import (
+    TARGET,
+    WAIT_MAX_SECONDS,
+    Connection,
+    Failure,
+    Node,
+    is_ok,
+    reserve_port,
+    reserve_ports,
+    wait_until,
+)
 
 PREVIOUS_RELEASE = "cecc901b"
 NODES = 3
+SERVER_CORES = [2, 1, 3]
 KEYS = [f"key{number:02}" for number in range(32)]
 # The number of writes that each client must complete after each step.
 WRITES_PER_STEP = 30
@@ -115,7 +127,8 @@ class Server:
     def __init__(self, home: Path, cleanup: contextlib.ExitStack) -> None:
         self.home = home
         self.ports = [reserve_port(cleanup) for _ in range(NODES)]
-        addresses = [f"127.0.0.1:{port}@{reserve_port(cleanup)}" for port in self.ports]
+        self.core_ports = [reserve_ports(cleanup, cores) for cores in SERVER_CORES]
+        addresses = [f"127.0.0.1:{port}@{own[0]}" for port, own in zip(self.ports, self.core_ports, strict=True)]
         self.peers = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         cleanup.callback(self.kill_all)
@@ -123,6 +136,7 @@ class Server:
     def start(self, index: int, programs: Path) -> None:
         command = [str(programs / "raftyard"), "serve", "--node", str(index + 1), "--peers", self.peers]
         command += ["--data-dir", str(self.home / str(index + 1)), "--admin", "off"]
+        command += ["--cores", str(SERVER_CORES[index])]
         with (self.home / f"{index + 1}.txt").open("ab") as output:
             self.processes[index] = subprocess.Popen(command, stdout=output, stderr=output)
 
@@ -175,12 +189,20 @@ class Server:
         return True
 
     def is_upgraded(self) -> bool:
-        """Returns whether every node knows all leaders, and leads some groups itself."""
+        """Returns whether every node knows all leaders, leads some groups itself, and has closed its other ports."""
+        if any(is_open(port) for ports in self.core_ports for port in ports[1:]):
+            return False
+
         states = [self.send(port, "CLUSTER INFO") or "" for port in self.ports]
         reports = [self.send(port, "INFO") or "groups_led:0\r" for port in self.ports]
         return all("cluster_state:ok" in state for state in states) and not any(
             "groups_led:0\r" in own for own in reports
         )
+
+
+def is_open(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
 class Load:
