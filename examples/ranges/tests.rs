@@ -116,7 +116,7 @@ fn a_node_that_restarts_on_another_port_logs_a_warning() {
 }
 
 #[test]
-fn the_status_names_a_node_whose_database_was_deleted_until_it_is_restored() {
+fn a_node_whose_database_was_deleted_gets_its_replicas_back() {
     let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(6));
     let (peers, clients) = addresses.split_at(3);
     (0..3).for_each(|index| processes.spawn(index, node(index + 1, peers[index], clients[index], peers)));
@@ -134,8 +134,14 @@ fn the_status_names_a_node_whose_database_was_deleted_until_it_is_restored() {
     std::fs::remove_dir_all(processes.dir().join("3/data")).unwrap();
     processes.restart(2);
     // The node does not bootstrap again, so it lacks both partitions and the catalog.
-    wait_for("node 3 lacks 3 of its replicas");
+    processes.wait_for_log(2, "so that the leader re-replicates the group");
     wait_for("settled 2 ");
+
+    // Without node 1, both partitions need node 3.
+    processes.kill(0);
+    let call = |request| eventually(request, || Client::connect(clients[2]).ok()?.call(request).ok());
+    call("put a 2");
+    assert_eq!(call("scan 9"), "a=2\tz=1");
 }
 
 #[test]
