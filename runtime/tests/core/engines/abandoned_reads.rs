@@ -1,6 +1,7 @@
 //! Queries whose callers give up while the engine is busy.
 
-use crate::harness::{SingleCore, config};
+use super::busy_engine;
+use crate::harness::SingleCore;
 use asyncband::oneshot;
 use raftyard_raft::GroupId;
 use raftyard_runtime::deadline::Deadline;
@@ -8,14 +9,6 @@ use raftyard_runtime::request::{ReadAnswer, ReadError, ReadMode, Request};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_millis(100);
-
-fn busy_engine() -> SingleCore {
-    let mut sim = SingleCore::with_engines(config());
-    sim.create_group(1, 1).expect("a new group");
-    sim.settle();
-    sim.hold_jobs = true;
-    sim
-}
 
 fn read(
     sim: &mut SingleCore,

@@ -1,16 +1,9 @@
 //! The only proposal of a core, to which its job responds.
 
-use crate::harness::{PANIC_ONCE, SingleCore, config, try_response, unknown};
+use super::busy_engine;
+use crate::harness::{PANIC_ONCE, config, try_response, unknown};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::request::{ProposeError, Request, Unknown};
-
-fn busy_engine() -> SingleCore {
-    let mut sim = SingleCore::with_engines(config());
-    sim.create_group(1, 1).expect("a new group");
-    sim.settle();
-    sim.hold_jobs = true;
-    sim
-}
 
 #[test]
 fn the_caller_gets_its_response_before_the_core_has_the_result() {
